@@ -47,7 +47,7 @@ _PROGRAM = os.environ.get("BENCH_PROGRAM", str(_BIN / "shardlift"))
 _LOOK_S = 0.25
 _BATCH = 5000
 _RESULT = "/run/shardlift-rehearsed-opensearch.service"
-_REHEARSED = re.compile(r"rehearses the start with \S+(?: \(.*\))?: (?:(\d+) min ?)?(?:([\d.]+) s)?$", re.MULTILINE)
+_REHEARSED = re.compile(r"rehearsing the start with \S+(?: \(.*\))?: (?:(\d+) min ?)?(?:([\d.]+) s)?$", re.MULTILINE)
 
 
 @dataclass(frozen=True, slots=True)

@@ -47,7 +47,9 @@ def show_check(cluster: Cluster) -> None:
     with tempfile.TemporaryDirectory() as home, terminal(["check", cluster.nodes[0].url], Path(home)) as person:
         if person.end():
             raise SystemExit(f"the check has failed:\n{person.screen}")
-    shown = re.sub(r"\A(.*[^.\n])\n +", r"\1 ", person.screen.replace(cluster.id, cluster.name))
+    output = re.sub(r"\A(.*[^.\n])\n +", r"\1 ", person.screen.replace(cluster.id, cluster.name))
+    verdict, finding, *others = output.split("\n\n")
+    shown = "\n\n".join((verdict, finding, "[...]", next(part for part in others if part.startswith("Plan:"))))
     before, fence, rest = _README.read_text("utf-8").partition("```text\n")
     _README.write_text(f"{before}{fence}{shown}\n{rest[rest.index('```') :]}", "utf-8")
 
@@ -65,7 +67,7 @@ def take(site: Site, folder: Path) -> None:
         page.screenshot(path=folder / "page-approval.png", clip={"x": 0, "y": 0, "width": 1280, "height": 640})
         press(page, "Approve")
         see(page, "node 3 of 3")
-        expect(page.locator("#state")).to_contain_text("starts with", timeout=_PATIENCE_MS)
+        expect(page.locator("#state")).to_contain_text("is starting with", timeout=_PATIENCE_MS)
         page.set_viewport_size({"width": 1280, "height": 680})
         page.screenshot(path=folder / "page-running.png")
         until(lambda: site.ask("GET", urlsplit(page.url).path[1:])["status"] == "SUCCESS")

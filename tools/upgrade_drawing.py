@@ -59,10 +59,10 @@ async def draw(home: Path) -> str:
         assert any(one.index == "single" for one in lab.world.copies_on(third)), "as the captions say"
         moments = {
             Event("begun", first, SubStep(0)): (f"Before: {OLD.version}", "A, B and C have a replica, and S has none"),
-            Event("begun", first, SubStep(7)): ("Node 1 is away", "replicas take over, and nothing is rebuilt"),
-            Event("begun", second, SubStep(0)): ("Node 1 is back", "its copies replay only what they missed"),
-            Event("begun", second, SubStep(7)): ("Node 2 is away", "each shard keeps a started copy"),
-            Event("begun", third, SubStep(7)): ("Node 3 is away", "the only copy of S has moved away first"),
+            Event("begun", first, SubStep(7)): ("Node 1 is down", "replicas take over, and nothing is rebuilt"),
+            Event("begun", second, SubStep(0)): ("Node 1 has rejoined", "its copies replay only what they missed"),
+            Event("begun", second, SubStep(7)): ("Node 2 is down", "each shard keeps a started copy"),
+            Event("begun", third, SubStep(7)): ("Node 3 is down", "the only copy of S was relocated first"),
         }
         rows: list[str] = []
 

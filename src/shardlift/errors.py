@@ -143,7 +143,7 @@ class SameNameError(EngineError):
 
     def __init__(self, name: str, addresses: Sequence[str]) -> None:
         super().__init__(
-            f"several nodes have the name {name}: those at {', '.join(addresses)}",
+            f"several nodes are named {name}: those at {', '.join(addresses)}",
             remedy="give each node its own node.name, and restart it",
         )
 

@@ -170,7 +170,7 @@ async def scene_security(stage: Stage) -> None:
     """What only an administrator may read, and how the engines refuse a call."""
     if not stage.facts.secured:
         return
-    with pytest.raises(EngineError, match=r"the login lacks the privilege cluster:admin/settings/update$"):
+    with pytest.raises(EngineError, match=r"the account lacks the privilege cluster:admin/settings/update$"):
         await stage.reader.put_setting("persistent", "refused", "1")
     if stage.facts.engine is EngineKind.OPENSEARCH:
         ready = (await stage.admin.observe(readiness=True)).readiness
@@ -206,7 +206,7 @@ async def scene_settings(stage: Stage) -> None:
     assert (found.transient, found.persistent, found.effective(AWARE_OF)) == ({}, {}, "rack")
     assert parse.file_settings(await stage.transports[READER].ask(calls.MASTERS_AWARENESS)) == {AWARE_OF: "rack"}
     assert await engine.configured(RATE) == {stage.a: "50mb", stage.b: "50mb"}
-    with pytest.raises(EngineError, match=r"answered 400: .*no\.such"):
+    with pytest.raises(EngineError, match=r"returned 400: .*no\.such"):
         await engine.put_setting("persistent", "no.such", "1")
     assert await engine.jobs() == set()
     with pytest.raises(EngineError) as refused:  # the test archives have no machine learning

@@ -96,7 +96,7 @@ async def scene_refused_document(stage: Stage) -> None:
     task = await indices.begin_reindex("words", NEW.name, 1000)
     while (state := await indices.reindex_task(task)).running:  # noqa: ASYNC110  (there is no event)
         await asyncio.sleep(0.01)
-    assert state.failure.startswith(f"{NEW.name} refuses the document 1: ")
+    assert state.failure.startswith(f"{NEW.name} rejected the document 1: ")
     assert "failed to parse field [page]" in state.failure
 
 

@@ -155,7 +155,7 @@ async def scene_way_back_privileges(stage: Stage) -> None:
     assert (none, left) == ((), {"own": definition})
     assert ("cluster:admin/repository/delete" in lacking, bool(lacking)) == (facts.secured, facts.secured)
     if facts.secured:
-        assert [str(one).partition("the login lacks the privilege ")[2] for one in refused] == [
+        assert [str(one).partition("the account lacks the privilege ")[2] for one in refused] == [
             "cluster:admin/snapshot/restore",
             "cluster:admin/repository/put",
         ]

@@ -20,8 +20,8 @@ def upgrade_and_roll_back(
     files = project.record_files()
 
     printed = project.run("upgrade", NAME, "--to", new, "--downtime", "--watch")
-    assert "rehearses the start" in printed
-    assert not re.search(r"knows whether[^[]*\[target_starts]", printed), "the rehearsal must be conclusive"
+    assert "rehearsing the start" in printed
+    assert not re.search(r"could not verify[^[]*\[target_starts]", printed), "the rehearsal must be conclusive"
     assert project.list_versions() == [new]
     project.assert_up_changes_nothing()
     changed = {name: found for name, found in project.record_files().items() if name in files and found != files[name]}

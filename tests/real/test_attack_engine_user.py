@@ -109,7 +109,7 @@ async def test_a_daemon_that_locks_the_engines_own_file_is_not_stopped() -> None
         os.chown(lock, uid, uid)
         with locked(lock) as daemon:
             for step in ("process", "start", "stop", "switch", "delete"):
-                assert f"process {daemon.pid} locks the data" in await done(host, step)
+                assert f"process {daemon.pid} has locked the data" in await done(host, step)
             assert daemon.poll() is None
 
 

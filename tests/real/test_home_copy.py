@@ -98,7 +98,9 @@ def test_a_home_moves_to_postgresql_and_back(
 
     monkeypatch.delenv(URL)
     code, _, err = used("cluster", "list")
-    assert (code, "copied the database" in err, URL in err) == (2, True, True), "nobody continues with the old database"
+    assert (code, "was copied to PostgreSQL" in err, URL in err) == (2, True, True), (
+        "nobody continues with the old database"
+    )
     monkeypatch.setenv(URL, url)
     before = everything(used)
     code, _, err = used("home", "copy", "--to", "sqlite")
@@ -173,7 +175,7 @@ def test_a_copy_needs_an_empty_database(books: Shardlift, url: str) -> None:
 
 def test_no_copy_to_a_home_that_has_a_database(books: Shardlift, url: str, fast_home: Path) -> None:
     code, _, err = books("home", "copy", "--to", "sqlite")
-    assert (code, f"this home has a database: {fast_home}/shardlift.db" in err) == (2, True), err
+    assert (code, f"this state directory already has a database: {fast_home}/shardlift.db" in err) == (2, True), err
     with psycopg.connect(url) as connection:
         assert connection.execute("SELECT to_regclass('copied_to_sqlite')").fetchone() == (None,)
 
@@ -248,7 +250,7 @@ def test_restore_needs_the_right_master_key(books: Shardlift, tmp_path: Path, mo
     (tmp_path / "new" / "home.id").unlink(missing_ok=True)
     left = {path: path.read_bytes() for path in (tmp_path / "new").iterdir()}
     code, _, err = books("restore", str(tmp_path / "b.tar"))
-    assert (code, "does not have the master key" in err) == (2, True), err
+    assert (code, "does not contain the master key" in err) == (2, True), err
     assert {path: path.read_bytes() for path in left} == left
     assert not (tmp_path / "new" / "home.id").exists()
 
@@ -280,15 +282,15 @@ def _only_a_key(good: Path, bad: Path) -> None:
 @pytest.mark.parametrize(
     ("make", "words"),
     [
-        (_changed("../evil", size=3), "it has '../evil'"),
-        (_changed("serve.json", size=3), "it has 'serve.json'"),
-        (_changed("master.key", type=tarfile.SYMTYPE, linkname="/etc/shadow"), "it has 'master.key'"),
-        (_changed("credentials.toml", type=tarfile.LNKTYPE, linkname="home.id"), "it has 'credentials.toml'"),
+        (_changed("../evil", size=3), "it contains '../evil'"),
+        (_changed("serve.json", size=3), "it contains 'serve.json'"),
+        (_changed("master.key", type=tarfile.SYMTYPE, linkname="/etc/shadow"), "it contains 'master.key'"),
+        (_changed("credentials.toml", type=tarfile.LNKTYPE, linkname="home.id"), "it contains 'credentials.toml'"),
         (_changed("master.key", size=10**7), "master.key is too large"),
-        (_changed("home.id", size=3), "not the id of a home"),
+        (_changed("home.id", size=3), "not a valid state directory ID"),
         (_cut, "unexpected end"),
-        (_only_a_key, "it lacks home.id, shardlift.db"),
-        (lambda _good, bad: bad.write_text("hello"), "not a complete backup"),
+        (_only_a_key, "it is missing home.id, shardlift.db"),
+        (lambda _good, bad: bad.write_text("hello"), "not a complete Shardlift backup"),
         (lambda _good, bad: bad.mkdir(), "Is a directory"),
         (lambda _good, _bad: None, "No such file"),
     ],

@@ -30,7 +30,7 @@ async def test_work_begins_again_after_an_error_that_nobody_expected(fast_home: 
             with capture_logs() as logs, psycopg.connect(url, autocommit=True) as other:
                 other.execute("ALTER TABLE task RENAME TO away")
                 async with working(service):
-                    failed = "work failed, and begins again"
+                    failed = "background work failed, restarting"
                     while not any(one["event"] == failed for one in logs):  # noqa: ASYNC110  (the log reports no entry)
                         await asyncio.sleep(0.1)
                     other.execute("ALTER TABLE away RENAME TO task")

@@ -242,7 +242,7 @@ CASES = {
         _MOVE,
         OPENSEARCH,
     ),
-    "the target does not know a setting of the cluster": Case(
+    "does not support these cluster settings": Case(
         "leftovers.removal",
         "no_archived_settings",
         UNKNOWN_LATER,
@@ -278,7 +278,7 @@ CASES = {
     "an old index has several blocks": Case(
         "reindexing._state",
         "index_compatible",
-        "a block forbids it",
+        "an index block prevents it",
         (*_PAIR, _bad(index__blocks__read=True, index__blocks__read_only=True, index__blocks__metadata=True)),
         troubles.index_unreadable,
         asked="rebuild",
@@ -286,7 +286,7 @@ CASES = {
     "an old index has no source": Case(
         "reindexing._content",
         "index_compatible",
-        "whole documents",
+        "complete documents",
         filled(mappings={"_source": {"enabled": False}}),
         None,
         asked="rebuild",

@@ -70,15 +70,15 @@ class Agencies:
         """Make an agency. Raises UsageError for a wrong name or action, and for a name that exists."""
         if not _NAME.fullmatch(name):
             raise UsageError(
-                "an agency's name has 1 to 64 letters, digits, - or _",
+                "an agency name must be 1 to 64 letters, digits, - or _",
                 field="name",
                 value=name,
-                remedy="choose another",
+                remedy="choose a different name",
             )
         unknown = [action for action in actions if action not in set(Action)]
         if unknown or not actions:
             raise UsageError(
-                f"there is no action {unknown[0]!r}" if unknown else "an agency allows at least one action",
+                f"unknown action {unknown[0]!r}" if unknown else "an agency must allow at least one action",
                 field="allow",
                 value=unknown[0] if unknown else None,
                 remedy=f"choose from {', '.join(Action)}",
@@ -114,10 +114,10 @@ class Agencies:
         agency = found.get(name)
         if agency is None:
             raise AgencyNameError(
-                "this project has no such agency" if name else "the request names no agency",
+                "this project has no such agency" if name else "the request does not specify an agency",
                 field="agency",
                 value=name,
-                remedy=f"name one of: {', '.join(found)}",
+                remedy=f"specify one of: {', '.join(found)}",
             )
         action = ACTION_OF[kind]
         if action not in agency.actions:
@@ -125,5 +125,5 @@ class Agencies:
                 f"agency {name} does not allow {action}",
                 field="agency",
                 value=name,
-                remedy="name an agency that does, or have one made with `shardlift agency create`",
+                remedy="specify an agency that does, or create one with `shardlift agency create`",
             )

@@ -98,17 +98,17 @@ class Keys:
         """Make one more key of a project. Only this answer has its secrets. `viewer`: it may only look."""
         if administrator and viewer:
             raise UsageError(
-                "a key that may only look cannot be an administrator's",
+                "a read-only key cannot be an administrator key",
                 field="viewer",
                 value=viewer,
-                remedy="leave out `viewer` or `administrator`",
+                remedy="omit `viewer` or `administrator`",
             )
         if len(name) > _NAME_MAX or not name.isprintable():
             raise UsageError(
-                f"a key's name has at most {_NAME_MAX} printable characters",
+                f"a key name can have at most {_NAME_MAX} printable characters",
                 field="name",
                 value=name,
-                remedy="choose another",
+                remedy="choose a different name",
             )
         return await self._add(project_id, _new_secrets(), name, administrator=administrator, viewer=viewer)
 
@@ -136,10 +136,10 @@ class Keys:
         """Give a key new secrets. The old ones count for `overlap_s` more seconds, at most 30 days."""
         if not 0 <= overlap_s <= OVERLAP_MAX_S:
             raise UsageError(
-                f"the old secret can count for 0 to {OVERLAP_MAX_S} more seconds",
+                f"the old secret can stay valid for 0 to {OVERLAP_MAX_S} seconds",
                 field="overlap_s",
                 value=overlap_s,
-                remedy="give less, and rotate when you can bring the new secret to its users within that time",
+                remedy="specify a shorter overlap, and rotate when you can distribute the new secret within that time",
             )
         fresh, ak = _new_secrets(), await self._as_stored(ak)
         new = NewSecrets(ak, fresh.sk, fresh.token)

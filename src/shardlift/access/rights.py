@@ -41,13 +41,13 @@ class Right(Enum):
     """The table of docs/security.md: the lowest level that has each right, and what it allows."""
 
     SIGN_IN = Level.ANYBODY, "sign in"
-    READ_DOCUMENTATION = Level.ANYBODY, "read the API's documentation"
-    SEE = Level.GUEST, "see clusters and tasks"
+    READ_DOCUMENTATION = Level.ANYBODY, "read the API documentation"
+    SEE = Level.GUEST, "view clusters and tasks"
     CHECK = Level.GUEST, "check and plan upgrades"
     SIGN_OUT = Level.GUEST, "sign out"
-    READ = Level.VIEWER, "read all of its project through the API"
-    SHARE = Level.VIEWER, "share the page"
-    OPEN_PAGE = Level.PROJECT, "open the rest of the page"
+    READ = Level.VIEWER, "read the whole project through the API"
+    SHARE = Level.VIEWER, "share the web UI"
+    OPEN_PAGE = Level.PROJECT, "open the rest of the web UI"
     RUN_TASKS = Level.PROJECT, "run tasks"
     REPAIR = Level.PROJECT, "repair clusters"
     TAKE_SNAPSHOTS = Level.PROJECT, "take, restore and delete snapshots"
@@ -55,20 +55,20 @@ class Right(Enum):
     MANAGE_PROJECTS = Level.ADMINISTRATOR, "manage projects, keys and agencies"
     CREATE_CLUSTERS = Level.ADMINISTRATOR, "create and delete local clusters"
     PULL_IMAGES = Level.ADMINISTRATOR, "pull images"
-    ROLL_BACK = Level.ADMINISTRATOR, "roll an upgrade back"
+    ROLL_BACK = Level.ADMINISTRATOR, "roll back an upgrade"
     OVERWRITE = Level.ADMINISTRATOR, "replace indices or the global state in a restore"
     REBUILD_INDICES = Level.ADMINISTRATOR, "rebuild indices"
     FOLLOW_OPERATIONS = Level.ADMINISTRATOR, "follow and abort operations"
     VERIFY_AUDIT = Level.ADMINISTRATOR, "verify the audit log"
     CHECK_BY_URL = Level.OWNER, "check by URL"
     ADOPT = Level.OWNER, "adopt, inspect and forget clusters"
-    NAME_PROGRAMS = Level.OWNER, "name hosts, programs, scripts and hooks"
-    COMPARE = Level.OWNER, "compare answers, and see their values"
+    NAME_PROGRAMS = Level.OWNER, "specify hosts, programs, scripts and hooks"
+    COMPARE = Level.OWNER, "compare responses, and view their values"
     ADD_IMAGES = Level.OWNER, "add images"
     MANAGE_MASTER_KEY = Level.OWNER, "manage the master key"
     # Not in the table: what only the process itself calls, and what has forgotten its right.
-    INTERNAL = Level.OWNER, "do the server's own work"
-    UNNAMED = Level.OWNER, "send a request that names no right"
+    INTERNAL = Level.OWNER, "run the server's background work"
+    UNNAMED = Level.OWNER, "send a request that declares no permission"
 
     def __init__(self, level: Level, allows: str) -> None:
         self.level = level
@@ -77,19 +77,19 @@ class Right(Enum):
 
 # For each level that a caller can lack: who has it, and how to get it.
 _REFUSALS = {
-    Level.GUEST: ("somebody who is signed in", "sign in"),
-    Level.VIEWER: ("a key or an operator", "sign in with a key, or ask an administrator for the role operator"),
+    Level.GUEST: ("a signed-in user", "sign in"),
+    Level.VIEWER: ("a key or an operator", "sign in with a key, or ask an administrator for the operator role"),
     Level.PROJECT: (
         "an operator",
-        "use a key that was created without --viewer, or ask an administrator for the role operator",
+        "use a key that was created without --viewer, or ask an administrator for the operator role",
     ),
     Level.ADMINISTRATOR: (
         "an administrator",
-        "ask one, or use an administrator's key; `shardlift credentials` on the server's machine shows one",
+        "ask an administrator, or use an administrator key; `shardlift credentials` on the server shows one",
     ),
     Level.OWNER: (
-        "the owner of the home",
-        "run the command, or `shardlift open`, on the server's machine, as the user that runs the server",
+        "the owner of the state directory",
+        "run the command, or `shardlift open`, on the server, as the user that runs it",
     ),
 }
 _RIGHT = "shardlift_right"  # the attribute of a function that has its right
@@ -122,8 +122,8 @@ def require(right: Right, wish: str = "") -> None:
     """Raise NotPermittedError unless the caller has this right. `wish`: replaces its words in the message."""
     if not may(right):
         who, remedy = _REFUSALS[right.level]
-        looks = "you may only look here: " if _level.get() in {Level.GUEST, Level.VIEWER} else ""
-        raise NotPermittedError(f"{looks}only {who} may {wish or right.allows}", remedy=remedy)
+        looks = "you have read-only access: " if _level.get() in {Level.GUEST, Level.VIEWER} else ""
+        raise NotPermittedError(f"{looks}only {who} can {wish or right.allows}", remedy=remedy)
 
 
 def needs(right: Right) -> Callable[[Callable[P, T]], Callable[P, T]]:

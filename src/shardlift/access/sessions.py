@@ -131,7 +131,7 @@ class Sessions:
         in use, and a week longer.
         """
         if shared and person.role is not Role.VIEWER:
-            raise UsageError("a shared link is only for looking", remedy="share it for the role viewer")
+            raise UsageError("a shared link is always read-only", remedy="share it with the viewer role")
         note("page.share" if shared else "page.link", subject=person.name)
         kind = ("wall" if wall else "share") if shared else "link"
         return await self._add(person, kind, SHARE_S if shared else LINK_S)
@@ -150,7 +150,7 @@ class Sessions:
         works = row is not None and row.kind in _SESSIONS and (row.kind != "link" or await self._store.remove(digest))
         if row is None or not works:
             raise NotFoundError(
-                "this link does not work any more", remedy="run `shardlift open` for a new one, or ask who sent it"
+                "this link is no longer valid", remedy="run `shardlift open` for a new one, or ask its sender"
             )
         left_s = (row.until - self._clock.now()).total_seconds()
         valid_s = {"link": _SESSION_S, "share": min(_SESSION_S, left_s), "wall": SHARE_S}[row.kind]
@@ -191,7 +191,7 @@ class Sessions:
         """End this one of the links that the person can end, or all of them, and their sessions."""
         note("page.unshare", subject=person.name)
         if link_id is not None and all(one.id != link_id for one in await self.shared(person)):
-            raise NotFoundError("you have no such shared link", remedy="it may have ended already")
+            raise NotFoundError("you have no such shared link", remedy="it may have expired already")
         await self._store.remove_all(_OF_GUESTS, _makers(person), link_id)
 
     @needs(Right.SIGN_OUT)

@@ -31,9 +31,9 @@ def open_receivers(setting: str) -> tuple[Apprise, ...]:
         from apprise import Apprise  # noqa: PLC0415 - as above
     except ImportError:
         raise UsageError(
-            f"{_FIELD} is set, but Apprise is missing",
+            f"{_FIELD} is set, but Apprise is not installed",
             field=_FIELD,
-            remedy="install Shardlift with the extra `apprise`; `shardlift docs production` shows how",
+            remedy="install Shardlift with the `apprise` extra; see `shardlift docs production`",
         ) from None
     logging.getLogger("apprise").propagate = False  # it logs URLs
     receivers = []
@@ -41,10 +41,10 @@ def open_receivers(setting: str) -> tuple[Apprise, ...]:
         receiver = Apprise()
         if not receiver.add(url):
             raise UsageError(
-                f"Apprise does not understand URL {number} of {_FIELD}",
+                f"URL {number} in {_FIELD} is not a valid Apprise URL",
                 field=_FIELD,
                 value=f"{url.partition('://')[0]}://...",
-                remedy="correct it; Apprise's documentation has the URL of each service",
+                remedy="correct it; the Apprise documentation lists the URL format of each service",
             )
         receivers.append(receiver)
     return tuple(receivers)
@@ -57,15 +57,18 @@ def _urls(setting: str) -> list[str]:
         lines = [line.strip() for line in text_of(content_of(setting, _FIELD), "#").splitlines()]
     except ValueError as error:
         raise UsageError(
-            f"the file of {_FIELD} cannot be read: {error}",
+            f"the file in {_FIELD} cannot be read: {error}",
             field=_FIELD,
             value=setting,
-            remedy="name an Apprise URL, or a file with one on each line",
+            remedy="specify an Apprise URL, or a file with one URL per line",
         ) from None
     urls = [line for line in lines if line and not line.startswith("#")]
     if not urls:
         raise UsageError(
-            f"the file of {_FIELD} has no URL", field=_FIELD, value=setting, remedy="write an Apprise URL on each line"
+            f"the file in {_FIELD} contains no URL",
+            field=_FIELD,
+            value=setting,
+            remedy="write one Apprise URL per line",
         )
     return urls
 
@@ -85,6 +88,6 @@ async def send(receivers: tuple[Apprise, ...], content: Mapping[str, Any]) -> No
         accepted = await asyncio.gather(*calls)
     refused = [str(one[0].service_name) for one, done in zip(receivers, accepted, strict=True) if not done]
     if len(refused) == len(receivers):
-        raise ConnectionError(f"no service has accepted it: {', '.join(refused)}")
+        raise ConnectionError(f"no service accepted it: {', '.join(refused)}")
     if refused:
         _log.warning("notice_not_sent", channel="apprise", error=f"not accepted by {', '.join(refused)}")

@@ -115,10 +115,12 @@ def _append(path: Path, text: bytes) -> None:
     try:
         found = os.fstat(folder)
         if found.st_uid not in {0, os.geteuid()}:
-            raise PermissionError(f"other users can write to {path.parent}, because one owns it: name another folder")
+            raise PermissionError(f"another user owns {path.parent}, and can write to it: choose a different directory")
         if found.st_mode & _OTHERS_WRITE:
             close = command("chmod go-w {}", path.parent)
-            raise PermissionError(f"other users can write to {path.parent}: run `{close}`, or name another folder")
+            raise PermissionError(
+                f"other users can write to {path.parent}: run `{close}`, or choose a different directory"
+            )
         file = os.open(path.name, os.O_RDWR | os.O_APPEND | os.O_CREAT | flags, PRIVATE_FILE, dir_fd=folder)
     finally:
         os.close(folder)

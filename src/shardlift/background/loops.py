@@ -137,8 +137,8 @@ async def _restart_on_error(service: Service, name: str, work: _Work) -> None:
             await work()
             ended = True
         except* ShardliftError as errors:
-            _log.warning("work waits", work=name, error=str(errors.exceptions[0]))
+            _log.warning("background work is waiting", work=name, error=str(errors.exceptions[0]))
             await service.clock.sleep(_AGAIN_S)
         except* Exception:  # noqa: BLE001  (the log has the traceback)
-            _log.exception("work failed, and begins again", work=name)
+            _log.exception("background work failed, restarting", work=name)
             await service.clock.sleep(_AGAIN_S)

@@ -43,7 +43,10 @@ _TIMEOUT_S = 20.0
 _ENDS = {"failed", "finished"}
 _FOR_PEOPLE = {Phase.APPROVAL: WaitKind.APPROVAL, Phase.BY_HAND: WaitKind.HOST, Phase.PAUSED: WaitKind.PAUSE}
 _MOVING = {Phase.RUNS, Phase.PAUSES, Phase.ENDS, Phase.UNREACHED}
-_OPENINGS = {"started": "Shardlift has started to work on {}.", "stalled": "Nothing has moved on {} for half an hour."}
+_OPENINGS = {
+    "started": "Shardlift has started working on {}.",
+    "stalled": "There has been no progress on {} for 30 minutes.",
+}
 
 _log = structlog.get_logger(__name__)
 
@@ -192,7 +195,7 @@ async def post_signed(settings: Settings, url: str, body: bytes, kind: str) -> N
     async with httpx.AsyncClient(timeout=_TIMEOUT_S, verify=client_context(settings)) as client:
         answer = await client.post(url, content=body, headers=headers)
     if not answer.is_success:  # httpx's own error has the URL, which can be a secret, and callers log the error
-        raise httpx.HTTPError(f"the receiver answered {answer.status_code} {answer.reason_phrase}")
+        raise httpx.HTTPError(f"the receiver returned {answer.status_code} {answer.reason_phrase}")
 
 
 def _signing_secret(file: str) -> bytes:

@@ -58,7 +58,7 @@ def send_trace(task: Task, cluster: str) -> None:
     whole.end(_ns(end))
     sent = OTLPSpanExporter().export([span for span in spans if isinstance(span, ReadableSpan)])
     if sent is not SpanExportResult.SUCCESS:
-        raise ConnectionError("the receiver has not accepted the trace")
+        raise ConnectionError("the receiver rejected the trace")
 
 
 def _ns(at: datetime) -> int:

@@ -7,13 +7,15 @@ from __future__ import annotations
 
 import gc
 import os
+import shlex
 import sys
 import tempfile
 import traceback
 import warnings
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
+from functools import partial
 from importlib import import_module
 from pathlib import Path
 from typing import Annotated, Any
@@ -32,44 +34,50 @@ _OBJECTS_FIRST, _OBJECTS_LATER = 500_000, 50_000  # new objects until the garbag
 
 # Where each command is in this folder, and its line in `shardlift --help`.
 COMMANDS = {
-    "status": ("status.status", "How all clusters stand, or one."),
-    "check": ("upgrades.check", "Whether a cluster can be upgraded, and the plan. Changes nothing."),
-    "compare": ("comparisons.compare", "Whether a new version gives the same answers, on a copy of the data."),
-    "upgrade": ("upgrades.upgrade", "Upgrade all nodes of a cluster, once all checks have passed."),
+    "status": ("status.status", "Show cluster status."),
+    "check": ("upgrades.check", "Check whether a cluster can be upgraded, and show the plan."),
+    "compare": ("comparisons.compare", "Compare query results with a new version, on a copy of the data."),
+    "upgrade": ("upgrades.upgrade", "Run all checks, then upgrade all nodes of a cluster."),
     "task": ("tasks.app", "Follow, approve, reject, pause, retry, abort or roll back a task."),
-    "route": ("upgrade_paths.app", "Upgrade paths: several upgrades in a row."),
+    "route": ("upgrade_paths.app", "Manage upgrade paths of several hops."),
     "reindex": ("reindexing.reindex", "Rebuild indices that a newer version cannot open."),
-    "migrate": ("moves.migrate", "Move nodes to another zone, or spread them over several."),
-    "replace": ("moves.replace", "Replace a node by a new one of the same name."),
-    "restart": ("moves.restart", "Restart nodes one by one."),
+    "migrate": ("moves.migrate", "Move nodes to a different zone, or spread them across zones."),
+    "replace": ("moves.replace", "Replace a node with a new one of the same name."),
+    "restart": ("moves.restart", "Restart nodes one at a time."),
     "cluster": ("clusters.app", "Adopt, create, list and forget clusters."),
-    "host": ("hosts.app", "Spare hosts of a cluster, and the host agent."),
-    "snapshot": ("snapshots.app", "Snapshots of a cluster."),
-    "image": ("images.app", "Engine images: releases that nodes can run."),
-    "serve": ("serve.serve", "Serve the API and run all tasks, until Ctrl-C."),
-    "worker": ("serve.worker", "Run tasks beside the servers of the same database."),
-    "service": ("systemd.app", "Shardlift as a service of this machine, under systemd."),
-    "backup": ("backups.backup", "Write everything that this home knows into one file."),
-    "restore": ("backups.restore", "Restore a backup into an empty home."),
-    "home": ("backups.home", "Move the data of this home to another kind of database."),
-    "open": ("page.open_page", "Open the page in your browser."),
-    "credentials": ("projects.credentials", "Show the URL and the keys of this home."),
-    "project": ("projects.app", "Projects: each has its own keys and sees only its own clusters."),
-    "key": ("keys.app", "Access keys of projects."),
-    "masterkey": ("keys.master", "The key that encrypts the secrets in the database."),
-    "agency": ("agencies.app", "Agencies: names for what CSS requests may do."),
-    "audit": ("audit.app", "Who requested which change."),
-    "docs": ("docs.docs", "The manual of this version."),
-    "demo": ("demo.demo", "Upgrade real nodes under load, and prove that nothing is lost."),
+    "host": ("hosts.app", "Manage spare hosts and the host agent."),
+    "snapshot": ("snapshots.app", "Create, restore and delete snapshots."),
+    "image": ("images.app", "Manage engine images, the releases that nodes can run."),
+    "serve": ("serve.serve", "Serve the API and the web UI, and run tasks."),
+    "worker": ("serve.worker", "Run tasks alongside the servers that share a database."),
+    "service": ("systemd.app", "Install or remove Shardlift's systemd service."),
+    "backup": ("backups.backup", "Back up the state directory to one file."),
+    "restore": ("backups.restore", "Restore a backup into an empty state directory."),
+    "home": ("backups.home", "Move Shardlift's data between SQLite and PostgreSQL."),
+    "open": ("page.open_page", "Open the web UI in your browser."),
+    "credentials": ("projects.credentials", "Show the server URL and the default keys."),
+    "project": ("projects.app", "Manage projects, which separate clusters and keys."),
+    "key": ("keys.app", "Manage access keys."),
+    "masterkey": ("keys.master", "Manage the key that encrypts secrets in the database."),
+    "agency": ("agencies.app", "Manage agencies, which restrict CSS requests."),
+    "audit": ("audit.app", "List and verify the audit log."),
+    "docs": ("docs.docs", "Show the manual."),
+    "demo": ("demo.demo", "Upgrade real nodes under load, and verify that nothing is lost."),
     "emulate": ("emulate.emulate", "Serve the CSS API with a simulated cluster, to test automation."),
-    "fault": ("faults.app", "Make simulated clusters fail on demand."),
+    "fault": ("faults.app", "Inject faults into simulated clusters."),
 }
+# Subcommands that users expect at the top level.
+_GROUPS = dict.fromkeys(("rollback", "finalize", "approve", "reject", "abort", "retry", "pause", "resume"), "task")
+_GROUPS["adopt"] = "cluster"
 
 
 class _Commands(TyperGroup):
     """Imports a command's module only when that command runs, because the imports take most of a command's time."""
 
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
+        if (group := _GROUPS.get(_spelled(args[0]))) and not ctx.resilient_parsing:
+            line = shlex.join(["shardlift", group, *args])
+            raise UsageError(f"`{args[0]}` is a subcommand of `{group}`", remedy=f"run `{line}`")
         name, _, rest = super().resolve_command(ctx, args)  # fails for an unknown name
         return name, load(str(name)), rest
 
@@ -94,9 +102,19 @@ def load(name: str) -> Any:
 def _with_help(name: str, command: Any) -> Any:
     """Replace Typer's help, which shows Python's types, and has neither examples nor groups."""
     command.format_help = lambda _context, _formatter: print_help(name, command)
+    for param in command.params:
+        if choices := param.type_descriptor.choices:
+            param.process_value = partial(_process_choice, param.process_value, [str(one) for one in choices])
     for word, below in getattr(command, "commands", {}).items():
         _with_help(f"{name} {word}", below)
     return command
+
+
+def _process_choice(process: Callable[..., object], choices: Sequence[str], context: object, value: object) -> object:
+    from shardlift.model.values import match_keyword  # noqa: PLC0415 - `--help` must not import the model
+
+    found = match_keyword(value, choices) if isinstance(value, str) else None
+    return process(context, found if found in choices else value)
 
 
 def _spelled(word: str) -> str:
@@ -124,16 +142,16 @@ def _version(asked: bool) -> None:
 def root(
     context: typer.Context,
     url: Annotated[
-        str | None, typer.Option("--url", envvar="SHARDLIFT_URL", help="Ask the server there instead of this home.")
+        str | None, typer.Option("--url", envvar="SHARDLIFT_URL", help="URL of a remote Shardlift server.")
     ] = None,
     _: Annotated[bool, typer.Option("--version", callback=_version, is_eager=True, help="Show the version.")] = False,
 ) -> None:
     """Upgrade Elasticsearch and OpenSearch clusters node by node.
 
-    `shardlift COMMAND --help` has options and examples, and `shardlift docs` is the manual. Shardlift keeps its data in
-    the folder SHARDLIFT_HOME.
+    Run `shardlift COMMAND --help` for options and examples, and `shardlift docs` for the manual. SHARDLIFT_HOME sets
+    the state directory.
 
-    Exit codes: 0 done, 1 failed, 2 wrong usage, 3 refused, 4 not found, 5 busy.
+    Exit codes: 0 success, 1 failed, 2 invalid usage, 3 refused, 4 not found, 5 busy.
     """
     context.obj.url = url or None
 
@@ -205,7 +223,7 @@ def _write_down(error: BaseException, session: Session) -> Path:
         try:
             sink, name = tempfile.mkstemp(prefix="shardlift-", suffix=".log")
         except OSError:
-            return Path("nowhere: neither SHARDLIFT_HOME nor the folder for temporary files can be written to")
+            return Path("no file: neither SHARDLIFT_HOME nor the temporary directory is writable")
         log = Path(name)
     with suppress(OSError), os.fdopen(sink, "w", encoding="utf-8") as file:
         file.write(text)

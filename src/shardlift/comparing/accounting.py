@@ -13,7 +13,7 @@ from shardlift.comparing.privacy import masked
 from shardlift.model.comparison import Change, Omitted, Origin, Query, Source, Tally
 from shardlift.text.readable import some
 
-_VOLATILE = "it depends on time or chance, so only its status and warnings were compared"
+_VOLATILE = "it depends on the time or on random values, so only its status and warnings were compared"
 
 
 @dataclass(slots=True)

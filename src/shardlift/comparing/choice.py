@@ -79,7 +79,7 @@ def lack_of(room: Room, settings: ClusterSettings) -> str:
     if room.memory_bytes < (needed := _HEAP_MIN_MIB * _MEMORY_PER_HEAP * MIB):
         return f"it has {size(room.memory_bytes)} of free memory, and the sandbox needs {size(needed)}"
     if (missing := 4 * SAMPLE_BYTES - disk_for_data(room, settings)) > 0:
-        mark = ", to stay below the low watermark of the node" * room.beside_data
+        mark = ", to stay below the node's low watermark" * room.beside_data
         return (
             f"its disk at /var/lib has {size(room.free_bytes)} free, and the sandbox needs {size(missing)} more{mark}"
         )
@@ -173,7 +173,7 @@ def choose(
             chosen.append(name)
             room -= min(sizes[name], SAMPLE_BYTES)
         else:
-            left_out[name] = "the budget has no room for more"
+            left_out[name] = "the size budget is used up"
     whole, shards = set(), _SHARDS_MAX
     primaries = {one.name: one.primaries for one in seen.indices}
     unknown = {copy.index for copy in seen.shards if copy.primary and copy.size_bytes is None}

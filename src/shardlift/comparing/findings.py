@@ -22,7 +22,7 @@ _NAMED = re.compile(r"\[(\w{1,40})\]")
 _MONTH_NAME = re.compile(r"failed to parse date field .{1,100} with format \[[^\]]{0,60}(?:MMM|E)")
 _OF_DATES = "Month and day names depend on Java's locale data. Before the upgrade, switch to a numeric date format."
 _OF_DATE_PROCESSOR = 'Month and day names depend on the locale. Set it in the date processor, such as "locale": "en".'
-_REVIEW = "Check the breaking changes for this kind of query."
+_REVIEW = "Check the breaking changes for this type of query."
 _WORDS = {
     Change.FAILS: ("fails", "Fix the cause of this error before the upgrade."),
     Change.WRITE: ("is rejected", "Before the upgrade, change what clients write, or reindex with a new mapping."),
@@ -91,7 +91,7 @@ def _refused_words(query: Query, seen: Seen, names: Collection[str]) -> tuple[st
 def _of_scores(group: Sequence[tuple[Query, Seen]]) -> _Cause:
     """Report only what was seen: the order of equal scores in the sandbox proves nothing about the cluster."""
     factors = Counter(one.kind for _, one in group if one.change is Change.SCORES and one.kind)
-    parts = ["Some queries now give each hit the score 1."] * bool(factors.pop("constant", 0))
+    parts = ["Some queries now give every hit a score of 1."] * bool(factors.pop("constant", 0))
     common = [factor for factor, queries in factors.most_common(1) if queries >= _COMMON_MIN]
     if reordered := [query for query, one in group if one.reordered]:
         lines = [str(line) for line in sorted({one.line for one in reordered if one.line})]

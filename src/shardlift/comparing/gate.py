@@ -19,7 +19,7 @@ def parse_selectors(words: Iterable[str], field: str = "fail_on") -> tuple[str, 
     for one in selectors:
         if one not in _SELECTORS:
             remedy = f"{did_you_mean(one, _SELECTORS)}choose from {', '.join(_SELECTORS)}"
-            raise UsageError(f"unknown kind of finding {one[:40]!r}", field=field, value=one[:40], remedy=remedy)
+            raise UsageError(f"unknown finding type {one[:40]!r}", field=field, value=one[:40], remedy=remedy)
     return selectors
 
 

@@ -177,7 +177,7 @@ def _ranking(query: Query, old: Sequence[Hit], new: Sequence[Hit]) -> Iterator[S
     skips = bool(query.body.get("from") or query.params.get("from") or query.body.get("search_after"))
     if not _same_order(old, new, skips=skips):
         moved = sum(one.id != other.id for one, other in zip(old, new, strict=False))
-        said = f"{moved} of them have moved or are gone"
+        said = f"{moved} of them moved or disappeared"
         kind = "score" if by_score else "sort"
         page = f"the first {counted(len(old), 'hit')}"
         yield Seen(Change.ORDER, page, said, (_ids(old), _ids(new)), kind=kind, reordered=True)
@@ -214,7 +214,7 @@ def _other_part(query: Query, name: str, old: Any, new: Any) -> Iterator[Seen]:
         before, after = _tokens(old), _tokens(new)
         if before != after:
             values = _json([one for one in before if one not in after]), _json([x for x in after if x not in before])
-            yield Seen(Change.TOKENS, counted(len(before), "token"), f"{len(after)}, and other ones", values)
+            yield Seen(Change.TOKENS, counted(len(before), "token"), f"{len(after)}, with different members", values)
         return
     estimated = any(f'"{one}"' in json.dumps(query.body) for one in _ESTIMATES)
     for key, before, after in _changed(old, new, name, _ESTIMATE_SHARE * estimated):

@@ -62,19 +62,19 @@ _AFTER_START = (*_AFTER_PROJECT, "master.key", "shardlift.db-wal")
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,127}")
 # Errors of the machine, with their remedies. Every other OSError is a bug in Shardlift.
 _REFUSALS = {
-    errno.ENOSPC: "free space on that disk, then repeat the command",
-    errno.EDQUOT: "free space or raise the quota of this user, then repeat the command",
-    errno.EROFS: "mount that file system for writing, or set SHARDLIFT_HOME to another folder",
-    errno.EACCES: "run the command as the owner of that file, or set SHARDLIFT_HOME to a folder that you can write to",
-    errno.EPERM: "run the command as the owner of that file, or set SHARDLIFT_HOME to a folder that you can write to",
-    errno.ENOTDIR: "set SHARDLIFT_HOME to a folder, or move the file away",
-    errno.ENOLCK: "set SHARDLIFT_HOME to a folder on a local disk: this file system has no file locks",
-    errno.ENOSYS: "set SHARDLIFT_HOME to a folder on a local disk: this file system lacks what a database needs",
+    errno.ENOSPC: "free up space on that disk, then repeat the command",
+    errno.EDQUOT: "free up space or increase this user's quota, then repeat the command",
+    errno.EROFS: "mount that file system read-write, or set SHARDLIFT_HOME to a different directory",
+    errno.EACCES: "run the command as the owner of that file, or set SHARDLIFT_HOME to a writable directory",
+    errno.EPERM: "run the command as the owner of that file, or set SHARDLIFT_HOME to a writable directory",
+    errno.ENOTDIR: "set SHARDLIFT_HOME to a directory, or move the file elsewhere",
+    errno.ENOLCK: "set SHARDLIFT_HOME to a directory on a local disk: this file system does not support file locks",
+    errno.ENOSYS: "set SHARDLIFT_HOME to a directory on a local disk: this file system cannot hold a database",
     errno.EIO: "check that disk: `dmesg` shows its errors",
     errno.ELOOP: "remove the symbolic link, then repeat the command",
-    errno.EMFILE: "raise the limit of open files (`ulimit -n`), then repeat the command",
-    errno.ENFILE: "close other programs: the system has no more open files to give",
-    errno.ENOMEM: "free memory, then repeat the command",
+    errno.EMFILE: "increase the open file limit (`ulimit -n`), then repeat the command",
+    errno.ENFILE: "close other programs: the system has run out of file descriptors",
+    errno.ENOMEM: "free up memory, then repeat the command",
 }
 
 
@@ -99,7 +99,7 @@ def home_named(text: str) -> Path:
         text = str(Path(text).expanduser())
     path = Path(text).absolute()
     if str(path) != os.path.normpath(text):
-        warn(f"SHARDLIFT_HOME={text} is another home in each folder; this one is {path}")
+        warn(f"SHARDLIFT_HOME={text} is a relative path, so it depends on the working directory; using {path}")
     return path
 
 
@@ -117,10 +117,10 @@ def path_part(text: str, field: str) -> str:
     """Return the text if it is safe as one part of a path. Raises UsageError otherwise."""
     if not is_path_part(text):
         raise UsageError(
-            f"{field} {text!r} cannot name a folder",
+            f"{field} {text!r} is not a valid directory name",
             field=field,
             value=text,
-            remedy="use at most 128 letters, digits, dots, dashes and underscores, and begin with a letter or digit",
+            remedy="use at most 128 letters, digits, dots, dashes and underscores, starting with a letter or digit",
         )
     return text
 
@@ -165,7 +165,9 @@ def no_server(home: Path) -> Iterator[None]:
 def _holder(home: Path) -> str:
     try:
         held = json.loads((home / "serve.json").read_text())
-        return f"{home} is served by process {held['pid']} on {held['host']} since {held['since']}, at {held['url']}"
+        return (
+            f"{home} has been served by process {held['pid']} on {held['host']} since {held['since']}, at {held['url']}"
+        )
     except (OSError, ValueError, KeyError, TypeError):
         return f"{home} is being served by another process"
 
@@ -253,7 +255,7 @@ def prepare_home(home: Path) -> None:
         open_folder(home, wanted)
         if not home.is_dir():
             raise UsageError(
-                f"SHARDLIFT_HOME {home} is not a folder",
+                f"SHARDLIFT_HOME {home} is not a directory",
                 field="SHARDLIFT_HOME",
                 value=str(home),
                 remedy=_REFUSALS[errno.ENOTDIR],
@@ -270,7 +272,7 @@ def unusable_home(home: Path, error: OSError) -> UsageError:
         f"Shardlift cannot use SHARDLIFT_HOME {home}: {error.strerror or error}",
         field="SHARDLIFT_HOME",
         value=str(home),
-        remedy=_REFUSALS.get(error.errno or 0, "set SHARDLIFT_HOME to a folder that you can write to"),
+        remedy=_REFUSALS.get(error.errno or 0, "set SHARDLIFT_HOME to a writable directory"),
     )
 
 
@@ -294,21 +296,24 @@ def lost_database(database: Path, found: tuple[str, ...], *, shared: bool = Fals
     `shared`: its database is in PostgreSQL, and has no project.
     """
     home = database.parent
-    anew = f"to begin anew without the old clusters, move the old home away: mv {home} {home}.old"
+    anew = f"to start over without the old clusters, move the old state directory: mv {home} {home}.old"
     if shared:
-        message = f"the database in PostgreSQL is empty, but this home is not new: it has {', '.join(found)}"
+        message = (
+            f"the PostgreSQL database is empty, but this state directory is not new: it contains {', '.join(found)}"
+        )
         remedy = (
-            "correct SHARDLIFT_DATABASE_URL; or fill that database: `shardlift home copy --to postgresql` copies that"
-            f" of this home, and `shardlift restore FILE` a backup; or, {anew}"
+            "correct SHARDLIFT_DATABASE_URL; or fill that database, with `shardlift home copy --to postgresql` from "
+            f"this state directory or with `shardlift restore FILE` from a backup; or, {anew}"
         )
     elif any(name.startswith(_COPIED) for name in found):
-        message = f"Shardlift has copied the database of {home} to PostgreSQL, and no longer uses the old one"
-        remedy = (
-            "set SHARDLIFT_DATABASE_URL; `shardlift home copy --to sqlite` then copies everything back, if you like"
-        )
+        message = f"the database of {home} was copied to PostgreSQL, and the old one is no longer used"
+        remedy = "set SHARDLIFT_DATABASE_URL; to switch back, then run `shardlift home copy --to sqlite`"
     else:
-        message = f"the database {database} is missing or empty, but this home is not new: it has {', '.join(found)}"
-        remedy = f"`shardlift restore FILE` restores a backup; or, {anew}"
+        message = (
+            f"the database {database} is missing or empty, but this state directory is not new: it contains "
+            f"{', '.join(found)}"
+        )
+        remedy = f"restore a backup with `shardlift restore FILE`; or, {anew}"
     return UsageError(message, field="SHARDLIFT_HOME", value=str(home), remedy=remedy)
 
 

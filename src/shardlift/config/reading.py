@@ -53,8 +53,8 @@ def secret_of(content: bytes, file: str, field: str) -> str:
             f"the secret in {file} cannot be read: {error}", field=field, value=file, remedy="save the file as UTF-8"
         ) from None
     if len(lines) != 1:
-        state = f"has {len(lines)} lines, and a secret is one line" if lines else "is empty"
-        raise UsageError(f"{file} {state}", field=field, value=file, remedy="write only the secret into it")
+        state = f"has {len(lines)} lines, but a secret must be one line" if lines else "is empty"
+        raise UsageError(f"{file} {state}", field=field, value=file, remedy="put only the secret in the file")
     return lines[0]
 
 
@@ -71,14 +71,14 @@ def content_of(file: str | Path, field: str, size_max: int = TEXT_MAX_BYTES) -> 
             f"{file} cannot be read: {error.strerror}",
             field=field,
             value=str(file),
-            remedy="name a file that you can read",
+            remedy="specify a readable file",
         ) from None
     if len(content) > size_max:
         raise UsageError(
-            f"{file} has more than {size_max} bytes",
+            f"{file} is larger than {size_max} bytes",
             field=field,
             value=str(file),
-            remedy="name the right file",
+            remedy="check that you specified the correct file",
         )
     return content
 
@@ -87,7 +87,9 @@ def _decoded(content: bytes, encoding: str) -> str:
     try:
         return content.decode(encoding)
     except UnicodeDecodeError:
-        raise ValueError(f"it begins like {encoding.removesuffix('-sig')}, but the rest is something else") from None
+        raise ValueError(
+            f"it starts with a {encoding.removesuffix('-sig')} byte order mark, but the rest is in a different encoding"
+        ) from None
 
 
 def _line(number: int, line: bytes, comment: str | None) -> str:

@@ -68,152 +68,154 @@ class Settings(BaseSettings):
 
     model_config = SettingsConfigDict(env_prefix="SHARDLIFT_", frozen=True, extra="ignore", env_ignore_empty=True)
 
-    home: Path = Field(default_factory=default_home, description="database, images, local nodes, credentials")
+    home: Path = Field(
+        default_factory=default_home,
+        description="state directory, which holds the database, images, local nodes and credentials",
+    )
     database_url: str = Field(
         default="",
         repr=False,
         description="PostgreSQL database for several servers and workers, such as "
-        "`postgresql://user:password@db.example.com/shardlift`; empty: SQLite in the home",
+        "`postgresql://user:password@db.example.com/shardlift`; empty: SQLite in the state directory",
     )
     site: str = Field(
         default="",
         max_length=64,
-        description="with PostgreSQL: name of the network whose hosts this process reaches; it works on the clusters "
-        "that were adopted there",
+        description="with PostgreSQL: name of the network whose hosts this process can reach; the process only works "
+        "on clusters that were adopted in that site",
     )
     host: str = Field(default="127.0.0.1", description="address that `serve` listens on")
     page_hosts: str = Field(
         default="",
-        description="host names under which browsers may open the page, separated by commas, besides localhost and the "
-        "names of this machine",
+        description="comma-separated host names that browsers may use for the web UI, in addition to localhost and "
+        "this machine's names",
     )
     page_url: str = Field(
-        default="", description="URL at which colleagues reach the page, such as that of a proxy; shared links have it"
+        default="", description="public URL of the web UI, such as that of a proxy; used in shared links"
     )
     notify_url: str = Field(
-        default="", description="URL that gets a message when a task starts, waits for you, or ends"
+        default="", description="webhook URL that is notified when a task starts, needs an operator, or ends"
     )
-    notify_format: Literal["json", "slack"] = Field(
-        default="json", description="format of these messages: json or slack"
-    )
+    notify_format: Literal["json", "slack"] = Field(default="json", description="notification format: json or slack")
     notify_secret_file: str = Field(
         default="",
-        description="file with a secret that signs these messages and the exported audit log; "
+        description="file with a secret for signing notifications and the exported audit log; "
         "see `shardlift docs monitoring`",
     )
-    notify_mail: str = Field(default="", description="e-mail addresses that get the same messages, separated by commas")
-    notify_from: str = Field(default="", description="sender of these e-mails; by default the login of the mail server")
+    notify_mail: str = Field(default="", description="comma-separated email addresses that receive notifications")
+    notify_from: str = Field(
+        default="", description="sender of notification emails; defaults to the mail server's username"
+    )
     smtp_url: str = Field(
         default="smtp://localhost", description="mail server, such as `smtps://user:password@mail.example.com`"
     )
     notify_apprise: str = Field(
         default="",
         repr=False,
-        description="Apprise URL that gets the same messages, such as `tgram://token/chat`, or a file with one on each "
-        "line; needs the extra `apprise`",
+        description="Apprise URL that receives notifications, such as `tgram://token/chat`, or a file with one URL "
+        "per line; requires the `apprise` extra",
     )
-    oidc_issuer: str = Field(
-        default="", description="URL of an OpenID Connect provider, through which operators sign in"
-    )
-    oidc_client_id: str = Field(default="shardlift", description="name under which the provider knows this server")
-    oidc_client_secret_file: str = Field(default="", description="file with the secret that the provider has given it")
+    oidc_issuer: str = Field(default="", description="URL of the OpenID Connect provider that operators sign in with")
+    oidc_client_id: str = Field(default="shardlift", description="OpenID Connect client ID of this server")
+    oidc_client_secret_file: str = Field(default="", description="file with the OpenID Connect client secret")
     oidc_scopes: str = Field(
         default="",
-        description="scopes to request, separated by commas; empty: `profile`, `email`, and `groups` if it is offered",
+        description="comma-separated scopes to request; empty: `profile`, `email`, and `groups` if the provider "
+        "offers it",
     )
-    oidc_groups_claim: str = Field(default="groups", description="claim of the provider that lists a user's groups")
-    oidc_viewers: str = Field(
-        default="", description="groups whose members may look; empty: everybody whom the provider signs in"
-    )
-    oidc_operators: str = Field(
-        default="", description="groups whose members may upgrade clusters, separated by commas"
-    )
+    oidc_groups_claim: str = Field(default="groups", description="claim that lists a user's groups")
+    oidc_viewers: str = Field(default="", description="groups with read-only access; empty: every authenticated user")
+    oidc_operators: str = Field(default="", description="comma-separated groups whose members can upgrade clusters")
     oidc_administrators: str = Field(default="", description="groups whose members are administrators")
     port: int = Field(default=8450, ge=0, le=65535, description="port that `serve` listens on, 0 for any free one")
     node_user: str = Field(
         default="",
-        description="user that all engines run as when Shardlift itself runs as root; empty: each cluster has a system "
-        "user of its own",
+        description="user that all engines run as when Shardlift runs as root; empty: a separate system user for "
+        "each cluster",
     )
-    java_homes: str = Field(default="", description="JVM folders to prefer, separated by colons")
-    heap_mib: int = Field(default=512, ge=128, le=32_768, description="heap of each new local node, MiB")
-    jvm_options: str = Field(
-        default="", description="options for the JVM of each local node, besides those of its configuration"
-    )
-    drain_timeout_s: float = Field(
-        default=48 * 3600, gt=0, description="time limit of sub-step 0, the evacuation of a node"
-    )
+    java_homes: str = Field(default="", description="JVM directories to prefer, separated by colons")
+    heap_mib: int = Field(default=512, ge=128, le=32_768, description="heap size of each new local node, in MiB")
+    jvm_options: str = Field(default="", description="additional JVM options for each local node")
+    drain_timeout_s: float = Field(default=48 * 3600, gt=0, description="timeout for evacuating a node in sub-step 0")
     drain_stalled_s: float = Field(
         default=31,
         ge=0,
-        description="sub-step 0 fails if no copy has moved for so long and the engine refuses a move permanently, or "
-        "for 20 times as long although the engine allows it",
+        description="sub-step 0 fails if no shard has moved for this long and the engine permanently refuses a "
+        "relocation, or for 20 times as long if it allows the relocation",
     )
-    moves_max: int = Field(default=32, ge=1, le=100, description="how many explicit moves of shard copies run at once")
+    moves_max: int = Field(
+        default=32, ge=1, le=100, description="maximum number of concurrent explicit shard relocations"
+    )
     moves_max_bytes: int = Field(
         default=8 * 2**30,
         ge=1,
-        description="Shardlift starts no further explicit move while the running ones copy so many bytes",
+        description="maximum total size of concurrent explicit shard relocations, in bytes",
     )
     recovery_raise_max: int = Field(
         default=4,
         ge=1,
         le=100,
-        description="while copies leave a node and no node is busy, Shardlift raises the engine's recovery limit to at "
-        "most so many times its value; 1: never",
+        description="maximum factor by which Shardlift raises the engine's recovery limit during an evacuation while "
+        "no node is busy; 1: never raise it",
     )
     safety_timeout_s: float = Field(
-        default=600, gt=0, description="how long sub-step 1 waits for the end of snapshots and relocations"
+        default=600, gt=0, description="how long sub-step 1 waits for snapshots and relocations to finish"
     )
     handover_timeout_s: float = Field(
-        default=30, gt=0, description="time limit of sub-step 2, the election of another master"
+        default=30, gt=0, description="timeout for electing a different master in sub-step 2"
     )
     retention_lease_timeout_s: float = Field(
         default=45,
         ge=0,
-        description="how long sub-step 4, in place, waits until the engine renews the retention leases of the node's "
-        "copies, which it does every 30 s; without new leases it copies whole files when the node is back",
+        description="how long sub-step 4 of an in-place upgrade waits for the engine to renew the node's retention "
+        "leases, which it does every 30 s; without renewed leases, the engine copies whole files when "
+        "the node rejoins",
     )
     stop_timeout_s: float = Field(default=60, gt=0, description="time from SIGTERM to SIGKILL in sub-step 6")
     boot_timeout_s: float = Field(
-        default=900, gt=0, description="time from the start of the process to its first HTTP answer, in sub-step 10"
+        default=900, gt=0, description="timeout for the first HTTP response after the process starts in sub-step 10"
     )
     rejoin_timeout_s: float = Field(
         default=600,
         gt=0,
-        description="time until a started node has joined, and then without progress until the cluster is stable",
+        description="timeout for a started node to join, and then for the cluster to stabilize without progress",
     )
     host_command_timeout_s: float = Field(
         default=1800,
         gt=0,
-        description="time that the program of --host-command has for each action on a node, and --run for its script",
+        description="timeout for each action of the --host-command script on a node, and for the --run script",
     )
     reboot_timeout_s: float = Field(
-        default=1800, gt=0, description="time that a host has to come back after `shardlift restart --reboot`"
+        default=1800, gt=0, description="timeout for a host to come back after `shardlift restart --reboot`"
     )
     ssh_config: str = Field(
         default="",
-        description="OpenSSH client configuration for the hosts of existing clusters; empty: ~/.ssh/config of the user "
-        "that Shardlift runs as",
+        description="OpenSSH client configuration for the hosts of adopted clusters; empty: ~/.ssh/config of the "
+        "user that runs Shardlift",
     )
     helper_image: str = Field(
         default="debian:12-slim",
         description="Debian-based container image in which Shardlift works on the data of Compose nodes",
     )
-    gate_interval_s: float = Field(default=5, gt=0, description="pause between two readings that a gate compares")
+    gate_interval_s: float = Field(
+        default=5, gt=0, description="interval between the two readings that a gate compares"
+    )
     project_clusters_max: int = Field(
         default=20,
         ge=1,
-        description="how many clusters of one project Shardlift works on at once in each site; other tasks wait",
+        description="maximum number of clusters per project and site with a running task; other tasks are queued",
     )
     project_streams_max: int = Field(
         default=100,
         ge=1,
-        description="how many event streams and long polls of one project may be open at once; the next one gets a 429",
+        description="maximum number of open event streams and long polls per project; further requests get a 429",
     )
-    clusters_max: int = Field(default=20, ge=1, description="how many clusters one process works on at once")
+    clusters_max: int = Field(
+        default=20, ge=1, description="maximum number of clusters that one process works on at the same time"
+    )
     master_key_file: str = Field(
-        default="", description="file of the master key that secrets are encrypted with; empty: master.key in the home"
+        default="",
+        description="file with the master key that encrypts secrets; empty: master.key in the state directory",
     )
     tls_cert_file: str = Field(
         default="", description="PEM file with the server's certificate and its chain; empty: plain HTTP"
@@ -221,62 +223,65 @@ class Settings(BaseSettings):
     tls_key_file: str = Field(default="", description="PEM file with the private key of that certificate")
     tls_ca_file: str = Field(
         default="",
-        description="PEM file of an authority that Shardlift's own clients trust besides those of the system",
+        description="PEM file with a CA that Shardlift's own clients trust, in addition to the system CAs",
     )
     connections_max: int = Field(
         default=2000,
         ge=2,
-        description="how many connections the server keeps open; fewer if the process may not open twice as many files",
+        description="maximum number of open connections; lower if the process cannot open twice as many files",
     )
     request_timeout_s: float = Field(
         default=30,
         gt=0,
-        description="time that a client has to send the headers of a request, to send its body, and to read a part of "
-        "the answer",
+        description="timeout for a client to send request headers, to send a body, and to read each part of the "
+        "response",
     )
     trusted_proxies: str = Field(
         default="",
-        description="addresses or networks of the proxies whose X-Forwarded-For and X-Forwarded-Proto the server "
-        "believes, separated by commas",
+        description="comma-separated addresses or networks of the proxies whose X-Forwarded-For and "
+        "X-Forwarded-Proto headers are trusted",
     )
     key_rate_per_s: float = Field(
-        default=500, ge=0, description="requests per second that one key may send on average, 0: no limit"
+        default=500, ge=0, description="average requests per second allowed for each key; 0: no limit"
     )
-    key_rate_burst: int = Field(default=5000, ge=1, description="requests that one key may send at once")
+    key_rate_burst: int = Field(default=5000, ge=1, description="burst of requests allowed for each key")
     refused_rate_per_s: float = Field(
         default=1,
         ge=0,
-        description="refused sign-ins per second that one client address may cause on average, 0: no limit",
+        description="average failed sign-ins per second allowed for each client address; 0: no limit",
     )
-    refused_rate_burst: int = Field(default=60, ge=1, description="refused sign-ins that one address may cause at once")
+    refused_rate_burst: int = Field(
+        default=60, ge=1, description="burst of failed sign-ins allowed for each client address"
+    )
     audit_records_max: int = Field(
         default=10_000,
         ge=1,
-        description="how many accepted changes the audit log keeps for each project; it keeps as many refused ones",
+        description="number of accepted changes that the audit log keeps per project; it keeps the same number of "
+        "rejected ones",
     )
-    audit_days: int = Field(default=400, ge=1, description="for how many days the audit log keeps its records")
+    audit_days: int = Field(default=400, ge=1, description="audit log retention, in days")
     task_days: int = Field(
         default=0,
         ge=0,
         le=100_000,
-        description="for how many days a server keeps tasks that have ended, besides the newest of each cluster; "
-        "0: no limit",
+        description="retention of finished tasks, in days, except for each cluster's latest task; 0: no limit",
     )
-    audit_file: str = Field(default="", description="file that gets each record of the audit log as a line of JSON")
+    audit_file: str = Field(default="", description="file that receives each audit record as a line of JSON")
     audit_syslog: str = Field(
         default="",
-        description="syslog server that gets the same, such as `udp://logs:514`, `tcp://logs:514` or `unix:///dev/log`",
+        description="syslog server that receives audit records, such as `udp://logs:514`, `tcp://logs:514` or "
+        "`unix:///dev/log`",
     )
-    audit_url: str = Field(default="", description="URL that gets the same, several lines in one POST")
+    audit_url: str = Field(default="", description="URL that receives audit records, several lines per POST")
     zones: str = Field(
         default="",
-        description="zones that nodes may move to besides those of the project's clusters, separated by commas; "
-        "empty: any well-formed name",
+        description="comma-separated zones that nodes may move to, in addition to those of the project's clusters; "
+        "empty: any valid name",
     )
     cluster_lease_s: float = Field(
-        default=8, gt=0, description="for how long a process may act on a cluster without renewing its cluster lease"
+        default=8, gt=0, description="how long a process may act on a cluster without renewing its cluster lease"
     )
-    cluster_lease_renew_s: float = Field(default=2, gt=0, description="pause between two renewals of a cluster lease")
+    cluster_lease_renew_s: float = Field(default=2, gt=0, description="interval between renewals of a cluster lease")
 
     @model_validator(mode="before")
     @classmethod
@@ -285,7 +290,7 @@ class Settings(BaseSettings):
         named = ((name, os.environ.get(name) or in_file.get(name)) for name in OLD_NAMES)
         old = {name: value for name, value in named if value not in (None, "")}
         for name in old:
-            warn(f"the setting {name} is now called {_variable(OLD_NAMES[name])}; please rename it")
+            warn(f"the setting {name} has been renamed to {_variable(OLD_NAMES[name])}; please update it")
         return {OLD_NAMES[name]: value for name, value in old.items()} | given
 
     @field_validator("*", mode="before")
@@ -299,7 +304,7 @@ class Settings(BaseSettings):
     @classmethod
     def _check_secret_file(cls, value: str, info: ValidationInfo) -> str:
         if info.data.get("oidc_issuer") and not value:
-            raise ValueError("nobody could sign in through SHARDLIFT_OIDC_ISSUER; name the file with its secret")
+            raise ValueError("sign-in through SHARDLIFT_OIDC_ISSUER requires the file with the client secret")
         return value
 
     @field_validator("trusted_proxies")
@@ -378,15 +383,15 @@ def warn_of_unknown(names: Iterable[str]) -> None:
     for name in sorted({name.upper() for name in names} - known - _OTHER_NAMES - OLD_NAMES.keys()):
         if name.startswith("SHARDLIFT_"):
             near = get_close_matches(name, known, 1)
-            hint = f"did you mean {near[0]}?" if near else "`shardlift docs settings` lists all"
-            warn(f"there is no setting {name}; {hint}")
+            hint = f"did you mean {near[0]}?" if near else "`shardlift docs settings` lists all settings"
+            warn(f"unknown setting {name}; {hint}")
 
 
 def _of_service() -> Mapping[str, str]:
     content = content_of(SYSTEM_SETTINGS, "file")
     try:
         for name in exported(content):
-            warn(f"systemd and Shardlift ignore the line of {name} in {SYSTEM_SETTINGS}; remove its word export")
+            warn(f"systemd and Shardlift ignore {name} in {SYSTEM_SETTINGS}; remove the word export from that line")
         return variables(content)
     except ValueError as error:
         raise UsageError(
@@ -414,7 +419,7 @@ def load_settings(**overrides: object) -> Settings:
         field = first["loc"][0] if first["loc"] else "*"
         name = _variable(field)
         raise UsageError(
-            f"the value of the setting {name} is not valid: {first['msg'].removeprefix('Value error, ')}",
+            f"invalid value for the setting {name}: {first['msg'].removeprefix('Value error, ')}",
             field=name,
             value=None if field in _SECRET_URLS else first.get("input"),
             remedy=f"correct {name} in the environment; `shardlift docs settings` describes all settings",

@@ -106,7 +106,7 @@ class ClusterClient:
             outcome = await self._try(url, call, again=attempt > 0)
             unsent = unsent or (attempt == 0 and outcome.unsent)
             if outcome.ok and good is not None and not good(outcome.body):
-                outcome = Outcome(0, outcome.body, (f"{url}: the answer is incomplete",))
+                outcome = Outcome(0, outcome.body, (f"{url}: the response is incomplete",))
             errors += outcome.errors
             tried_enough = attempt + 1 >= len(self._urls) and time.monotonic() + pause_s > end
             if outcome.ok or tried_enough or not _worth_another_try(outcome.status, call):
@@ -130,7 +130,7 @@ class ClusterClient:
             unsent = isinstance(error, aiohttp.ClientConnectorError)
             return Outcome(0, None, (f"{url}: {type(error).__name__} {error}".rstrip(),), unsent)
         except ValueError:
-            return Outcome(0, None, (f"{url}: the answer is not JSON",))
+            return Outcome(0, None, (f"{url}: the response is not JSON",))
         return Outcome(answer.status, body, () if answer.ok else (f"{url}: {answer.status} {str(body)[:200]}",))
 
 

@@ -66,7 +66,7 @@ class CssClient:
                 }
                 await self._call("POST", f"{cluster_id}/inst-type/all/image/upgrade", body)
                 return upgrade_type
-        raise CssError(f"no upgrade type offers image {image_id} to cluster {cluster_id}")
+        raise CssError(f"no upgrade type offers image {image_id} for cluster {cluster_id}")
 
     async def follow(self, cluster_id: str, say: Callable[[str], None], *, timeout_s: float) -> str:
         """Say what happens now, and how long each node took, until the newest upgrade has ended. Returns its status."""
@@ -78,7 +78,7 @@ class CssClient:
             for number, node in enumerate(done, 1):
                 if node not in said:
                     said.add(node)
-                    say(f"{node} is done after {duration(time.monotonic() - since_s)}: {number} of {len(total)} nodes")
+                    say(f"{node} finished after {duration(time.monotonic() - since_s)}: {number} of {len(total)} nodes")
                     since_s = time.monotonic()
             for step in task["currentNodeDetail"]:
                 line = f"{task['currentNodeName']}: {step['name']} ..."
@@ -98,9 +98,9 @@ class CssClient:
             answer = await self._http.request(method, url, content=content, headers=signed)
             document = answer.json() if answer.content else {}
         except httpx.TransportError as error:
-            raise CssError(f"{method} {path}: no answer: {type(error).__name__} {error}".rstrip()) from error
+            raise CssError(f"{method} {path}: no response: {type(error).__name__} {error}".rstrip()) from error
         except ValueError:
-            raise CssError(f"{method} {path}: the answer is not JSON") from None
+            raise CssError(f"{method} {path}: the response is not JSON") from None
         if not answer.is_success:
             raise CssError(f"{method} {path}: {answer.status_code} {document.get('externalMessage', document)}")
         return dict(document)

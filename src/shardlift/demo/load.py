@@ -20,7 +20,7 @@ async def keep_apart(client: ClusterClient) -> None:
     """Turn on zone awareness, so that no zone has two copies of a shard. Raises EngineError."""
     body = {"persistent": {AWARE_OF: "zone"}}
     await must(
-        client, Call("PUT", "/_cluster/settings", json.dumps(body).encode()), "the cluster refused zone awareness"
+        client, Call("PUT", "/_cluster/settings", json.dumps(body).encode()), "the cluster rejected zone awareness"
     )
 
 
@@ -49,7 +49,7 @@ async def write(client: ClusterClient, image: Image, index: str, body: bytes) ->
     answer = await must(client, call, f"documents were not written to {index}")
     if answer["errors"]:
         first = next(item["index"] for item in answer["items"] if item["index"]["status"] >= 300)  # noqa: PLR2004
-        raise EngineError(f"{index} refused documents; the first error: {first.get('error')}")
+        raise EngineError(f"{index} rejected documents; the first error: {first.get('error')}")
 
 
 async def must(client: ClusterClient, call: Call, what: str) -> dict[str, list[dict[str, dict[str, int]]]]:

@@ -27,7 +27,7 @@ class Report:
         """Return one line for each problem, none after a good run."""
         found = []
         if self.status != "SUCCESS":
-            found.append(f"the task ended {self.status}: {self.task.fail_message}")
+            found.append(f"the task ended as {self.status}: {self.task.fail_message}")
         wrong = {
             node: version for node, version in self.results.versions.items() if version != str(self.target.version)
         }
@@ -43,8 +43,8 @@ class Report:
         results = self.results
         return (
             f"Shardlift upgraded {len(results.versions)} nodes from {self.source} to {self.target.reference} in "
-            f"{duration(results.wall_s)}: all {results.loaded + results.verified.acknowledged:,} documents are there, "
-            "and no request failed after its retries."
+            f"{duration(results.wall_s)}: all {results.loaded + results.verified.acknowledged:,} documents were "
+            "found, and no request failed after retries."
         )
 
     def figures(self) -> list[tuple[str, str, object]]:
@@ -91,19 +91,23 @@ def _client_figures(results: Probed[str]) -> list[tuple[str, str, object]]:
     both: Sequence[Tally] = (writes, searches)
     return [
         ("requests", "client requests", sum(tally.sent for tally in both)),
-        ("met_down", "first tries that met the node that was down", sum(tally.met_down for tally in both)),
-        ("failed_first_try", "first tries that failed otherwise", sum(tally.first_try_failed for tally in both)),
+        ("met_down", "first attempts sent to the stopped node", sum(tally.met_down for tally in both)),
+        (
+            "failed_first_try",
+            "first attempts that failed for other reasons",
+            sum(tally.first_try_failed for tally in both),
+        ),
         ("failed_after_retry", "failed after retries on other nodes", sum(tally.failed for tally in both)),
         ("write_p50_ms", "write latency p50, ms", _ms(writes.latency_s(0.5))),
         ("write_p99_ms", "write latency p99, ms", _ms(writes.latency_s(0.99))),
         ("search_p99_ms", "search latency p99, ms", _ms(searches.latency_s(0.99))),
-        ("write_gap_ms", "longest gap between good writes, ms", _ms(writes.longest_gap_s)),
-        ("search_gap_ms", "longest gap between good searches, ms", _ms(searches.longest_gap_s)),
+        ("write_gap_ms", "longest gap between successful writes, ms", _ms(writes.longest_gap_s)),
+        ("search_gap_ms", "longest gap between successful searches, ms", _ms(searches.longest_gap_s)),
         ("acknowledged", "documents acknowledged", results.verified.acknowledged),
         ("found", "of them found on every copy", results.verified.found),
         ("loaded", "documents loaded before", results.loaded),
         ("loaded_found", "of them found", results.loaded_found),
-        ("versions", "versions the nodes report", ", ".join(sorted(set(results.versions.values())))),
+        ("versions", "versions reported by the nodes", ", ".join(sorted(set(results.versions.values())))),
     ]
 
 

@@ -48,10 +48,10 @@ def run_demo(options: DemoOptions, remark: Callable[[str, str], None], *, as_jso
     try:
         report = asyncio.run(ended_in_order(_demo(options, say)))
     except asyncio.CancelledError:
-        say("stopped by a signal; the demo has removed its cluster")
+        say("stopped by a signal; the demo cluster was removed")
         return TERMINATED
     except KeyboardInterrupt:
-        say("interrupted; the demo has removed its cluster")
+        say("interrupted; the demo cluster was removed")
         raise
     _show(report, say, as_json=as_json)
     return 1 if report.problems else 0
@@ -77,7 +77,7 @@ async def upgraded(stage: Stage, options: DemoOptions, say: Say) -> Report:
         trusted = client_context(stage.settings)
         async with serving(home) as url, CssClient(stage.credentials, url=url, verify=trusted) as css:
             link = await stage.service.sessions.link(Person("demo", Role.VIEWER, None), shared=True)
-            say(f"`shardlift serve` listens on {url}; watch the upgrade in a browser: {url}/enter/{link}")
+            say(f"`shardlift serve` is listening on {url}; watch the upgrade in a browser: {url}/enter/{link}")
 
             async def act() -> str:
                 upgrade_type = await css.upgrade(stage.cluster.id, stage.target.id)

@@ -64,7 +64,9 @@ async def _url(process: asyncio.subprocess.Process, home: Path) -> str:
         await asyncio.sleep(pause_s)
         pause_s = min(pause_s * 1.5, 0.5)
     problem = (
-        f"is not ready after {_START_S:.0f} s" if process.returncode is None else f"ended with {process.returncode}"
+        f"is not ready after {_START_S:.0f} s"
+        if process.returncode is None
+        else f"exited with code {process.returncode}"
     )
     raise DriverError(f"`shardlift serve` {problem}; the end of its log:\n{log_tail(home)}")
 

@@ -153,7 +153,7 @@ async def _cluster(
     service: Service, options: DemoOptions, source: Image, say: Say
 ) -> AsyncIterator[tuple[Credentials, Cluster]]:
     credentials = await service.create_project("demo")
-    say(f"booting {options.nodes} nodes of {source.reference}")
+    say(f"starting {options.nodes} nodes of {source.reference}")
     request = CreateCluster(
         project_id=credentials.project_id,
         name="demo",
@@ -186,7 +186,7 @@ async def under_load(stage: Stage, act: Callable[[], Awaitable[T]], say: Say, ra
     async with ClusterClient(stage.urls) as client:
         probe = Probe(client, INDICES, rates)
         stop = asyncio.Event()
-        say(f"a client writes and searches at fixed rates, on {len(stage.urls)} nodes in turn")
+        say(f"a client is writing and searching at fixed rates, on {len(stage.urls)} nodes in turn")
         running = asyncio.create_task(probe.run(stop))
         try:
             await _warm(probe)
@@ -224,5 +224,5 @@ async def versions(client: ClusterClient, cluster: Cluster) -> dict[str, str]:
     for node in cluster.nodes:
         outcome = await client.ask(node.url, Call("GET", "/_nodes/_local?filter_path=nodes.*.version"))
         known = outcome.body.get("nodes", {}) if outcome.ok else {}
-        found[node.name] = next((str(seen["version"]) for seen in known.values()), "no answer")
+        found[node.name] = next((str(seen["version"]) for seen in known.values()), "no response")
     return found

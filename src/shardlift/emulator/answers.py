@@ -106,7 +106,7 @@ def _answer(fault: Fault) -> Response:
         other = Row(status, usual.code, f"{responses.get(status, 'Error').capitalize()}.")
         row = next((row for row in _ROWS if row.status == status), other)
         row = replace(row, code=fault.code or row.code)
-        response = ApiError(row, fault.message or f"Fault {fault.id} causes this answer.").response()
+        response = ApiError(row, fault.message or f"This response was caused by fault {fault.id}.").response()
     if status in _RETRY_LATER:
         response.headers["Retry-After"] = "1"
     return response

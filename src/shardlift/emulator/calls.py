@@ -31,4 +31,4 @@ def call_of(scope: Scope) -> str | None:
 def check_call(call: str | None, known: Sequence[str] = CALLS) -> None:
     """Raise UsageError for a name that no call has."""
     if call is not None and call not in known:
-        raise UsageError(f"no call {call!r}", field="call", value=call, remedy=f"use one of {', '.join(known)}")
+        raise UsageError(f"unknown call {call!r}", field="call", value=call, remedy=f"use one of {', '.join(known)}")

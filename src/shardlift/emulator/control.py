@@ -29,8 +29,8 @@ class _Emulation(Protocol):
 class RequestList(BaseModel):
     """Requests to the CSS API since the start or the last reset, oldest first."""
 
-    total: int = Field(description="How many are in this list")
-    dropped: int = Field(description="How many older ones the journal has forgotten; it keeps 10,000")
+    total: int = Field(description="Number of requests in this list")
+    dropped: int = Field(description="Number of older requests that were dropped; the journal keeps 10,000")
     requests: list[RequestDocument] = Field(description="The requests")
 
 
@@ -42,31 +42,33 @@ async def _emulation(request: Request, caller: SignedIn) -> _Emulation:
     return found
 
 
-@router.get("/requests", summary="The journal of requests")
+@router.get("/requests", summary="List recorded requests")
 @serves(Right.READ)
 async def list_requests(
     request: Request,
     caller: SignedIn,
     call: Annotated[str | None, Query(description="Only this operation, such as `upgrade_core`")] = None,
 ) -> RequestList:
-    """With their bodies, and the statuses of their answers."""
+    """Includes request bodies and response statuses."""
     journal = (await _emulation(request, caller)).journal
     check_call(call, (*CALLS, CALL))
     found = [one for one in journal.requests if call in {None, one.call}]
     return RequestList(total=len(found), dropped=journal.dropped, requests=found)
 
 
-@router.delete("/requests", summary="Empties the journal of requests")
+@router.delete("/requests", summary="Clear recorded requests")
 @serves(Right.ADD_FAULTS)
 async def clear_requests(request: Request, caller: SignedIn) -> dict[str, str]:
-    """Clusters, tasks and faults stay."""
+    """Clusters, tasks and faults are kept."""
     (await _emulation(request, caller)).journal.clear()
     return {}
 
 
-@router.post("/reset", summary="Returns to the start")
+@router.post("/reset", summary="Reset the emulator")
 @serves(Right.ADD_FAULTS)
 async def reset(request: Request, caller: SignedIn) -> dict[str, str]:
-    """Clusters, tasks, faults, images, keys and the journal are as at the start. URL, ids and secrets stay."""
+    """Resets clusters, tasks, faults, images, keys and the journal to their initial state. The URL, IDs and secrets are
+    kept.
+    """
     await (await _emulation(request, caller)).reset()
     return {}

@@ -39,14 +39,14 @@ _FIELDS: Mapping[FaultKind, tuple[frozenset[str], frozenset[str]]] = {
 
 def _printable(text: str) -> str:
     if not text.isprintable():
-        raise ValueError("must have only printable characters")
+        raise ValueError("must contain only printable characters")
     return text
 
 
 def _small(body: object) -> object:
     text = json.dumps(body, allow_nan=False, ensure_ascii=False)
     if len(text.encode()) > _BODY_MAX_BYTES:
-        raise ValueError(f"must have at most {_BODY_MAX_BYTES} bytes")
+        raise ValueError(f"must be at most {_BODY_MAX_BYTES} bytes")
     return body
 
 
@@ -55,41 +55,42 @@ class FaultRequest(BaseModel):
 
     model_config = ConfigDict(extra="forbid")
 
-    kind: FaultKind = Field(description="What goes wrong")
+    kind: FaultKind = Field(description="Type of fault")
     node: str | None = Field(
-        default=None, min_length=1, max_length=128, description="A node's name, its id, or its position from 1 on"
+        default=None, min_length=1, max_length=128, description="Node name, ID or position (starting at 1)"
     )
     order: int | None = Field(default=None, ge=0, le=12, strict=True, description="step: the sub-step that fails")
     call: str | None = Field(default=None, max_length=64, description="call: an operation such as `upgrade_detail`")
     status: int | None = Field(
-        default=None, ge=400, le=599, strict=True, description="call: the status of the answer, 500 by default"
+        default=None, ge=400, le=599, strict=True, description="call: the response status, 500 by default"
     )
     code: str | None = Field(
         default=None,
         pattern=r"^[A-Za-z0-9._-]{1,64}$",
-        description="call: the error code; by default, the status decides",
+        description="call: the error code; by default, derived from the status",
     )
     body: Annotated[Any, AfterValidator(_small)] = Field(
-        default=None, description="call: the whole body of the answer instead: a text, or any other JSON"
+        default=None, description="call: a complete replacement response body, as text or any JSON"
     )
     delay_s: float | None = Field(
-        default=None, gt=0, le=600, description="call: real seconds until the answer. By itself, it causes no error"
+        default=None,
+        gt=0,
+        le=600,
+        description="call: delay before the response, in real seconds. On its own, it causes no error",
     )
-    cut: bool | None = Field(default=None, strict=True, description="call: the connection ends without an answer")
-    factor: float | None = Field(default=None, gt=1, le=1000, description="slow: how many times slower")
+    cut: bool | None = Field(default=None, strict=True, description="call: close the connection without a response")
+    factor: float | None = Field(default=None, gt=1, le=1000, description="slow: slowdown factor")
     times: int | None = Field(
         default=None,
         ge=1,
         le=1000,
         strict=True,
-        description="How often it happens. By default, step and call happen once, and no-start until you clear it",
+        description="Number of occurrences. By default, step and call occur once, and no-start until you clear it",
     )
     message: Annotated[str, Field(min_length=1, max_length=500), AfterValidator(_printable)] | None = Field(
         default=None, description="step, call: the error message"
     )
-    lost: bool | None = Field(
-        default=None, strict=True, description="call: the server carries it out, and only its answer is lost"
-    )
+    lost: bool | None = Field(default=None, strict=True, description="call: execute the request, but drop the response")
 
 
 @guarded
@@ -166,22 +167,25 @@ def _check(request: FaultRequest) -> None:
     given = request.model_dump(exclude_none=True, exclude={"kind", "cluster"})
     for name in sorted(required - given.keys()):
         raise UsageError(
-            f"a fault of kind {request.kind} needs {name}",
+            f"a fault of kind {request.kind} requires {name}",
             field=name,
             value=None,
             remedy="see `shardlift docs emulator`",
         )
     for name in sorted(given.keys() - required - optional):
         raise UsageError(
-            f"a fault of kind {request.kind} has no {name}",
+            f"a fault of kind {request.kind} does not accept {name}",
             field=name,
             value=given[name],
-            remedy=f"it can have {', '.join(sorted(required | optional))}",
+            remedy=f"it accepts {', '.join(sorted(required | optional))}",
         )
     for name, other in ((name, other) for name, others in _EXCLUDED.items() for other in others):
         if given.get(name) not in (None, False) and other in given:
             raise UsageError(
-                f"a fault with {name} has no {other}", field=other, value=given[other], remedy="leave out one of them"
+                f"a fault with {name} does not accept {other}",
+                field=other,
+                value=given[other],
+                remedy="omit one of them",
             )
     check_call(request.call)
 

@@ -27,49 +27,49 @@ router = APIRouter(prefix="/api/v1/faults", tags=["native"])
 class FaultBody(FaultRequest):
     """A fault to add to a simulated cluster. Which fields count depends on `kind`."""
 
-    cluster: str = Field(pattern=r"^[A-Za-z0-9._:-]{1,128}$", description="Id of a simulated cluster, or its name")
+    cluster: str = Field(pattern=r"^[A-Za-z0-9._:-]{1,128}$", description="ID or name of a simulated cluster")
 
 
 class FaultDocument(BaseModel):
     """An active fault."""
 
-    fault_id: str = Field(description="Its id, by which you clear it")
-    kind: FaultKind = Field(description="What goes wrong")
+    fault_id: str = Field(description="Fault ID, used to clear it")
+    kind: FaultKind = Field(description="Type of fault")
     added_at: str = Field(description="When it was added")
     node: str | None = Field(description="The node")
     order: int | None = Field(description="The sub-step that fails")
     call: str | None = Field(description="The operation that fails")
-    status: int | None = Field(description="The status of its answer")
-    factor: float | None = Field(description="How many times slower")
-    times: int | None = Field(description="How often it will still happen; null until you clear it")
+    status: int | None = Field(description="The response status")
+    factor: float | None = Field(description="Slowdown factor")
+    times: int | None = Field(description="Remaining occurrences; null if it lasts until you clear it")
     message: str | None = Field(description="The error message")
-    lost: bool = Field(description="Whether the server carries out the call, and only its answer is lost")
-    code: str | None = Field(description="The error code of the answer")
-    body: Any = Field(description="The whole body of the answer")
-    delay_s: float | None = Field(description="Real seconds until the answer")
-    cut: bool = Field(description="Whether the connection ends without an answer")
+    lost: bool = Field(description="Whether the request is executed, and only the response is dropped")
+    code: str | None = Field(description="The error code in the response")
+    body: Any = Field(description="The complete response body")
+    delay_s: float | None = Field(description="Delay before the response, in real seconds")
+    cut: bool = Field(description="Whether the connection closes without a response")
 
 
 class FaultList(BaseModel):
     """Faults of one cluster, oldest first."""
 
-    total: int = Field(description="How many")
-    faults: list[FaultDocument] = Field(description="All of them")
+    total: int = Field(description="Number of faults")
+    faults: list[FaultDocument] = Field(description="The faults")
 
 
-ClusterName = Annotated[str, Query(description="Id of a simulated cluster, or its name")]
+ClusterName = Annotated[str, Query(description="ID or name of a simulated cluster")]
 
 
-@router.post("", summary="Adds a fault to a simulated cluster", status_code=201, openapi_extra=body_of(FaultBody))
+@router.post("", summary="Add a fault to a simulated cluster", status_code=201, openapi_extra=body_of(FaultBody))
 @serves(Faults.add)
 async def add_fault(caller: SignedIn) -> FaultDocument:
-    """It starts at once. Real clusters cannot have faults."""
+    """The fault takes effect immediately. Real clusters cannot have faults."""
     body = native_parsed(FaultBody, caller.body)
     found = await located(body.cluster, caller)
     return fault_document(await Faults(caller.service).add(found.cluster.id, body, caller.scope))
 
 
-@router.get("", summary="Faults of a simulated cluster")
+@router.get("", summary="List the faults of a simulated cluster")
 @serves(Right.READ)
 async def list_faults(caller: SignedIn, cluster: ClusterName) -> FaultList:
     """All active faults, oldest first."""
@@ -77,23 +77,23 @@ async def list_faults(caller: SignedIn, cluster: ClusterName) -> FaultList:
     return fault_list(await Faults(caller.service).listed(found.cluster.id, caller.scope))
 
 
-@router.delete("", summary="Clears all faults of a simulated cluster")
+@router.delete("", summary="Clear all faults of a simulated cluster")
 @serves(Faults.clear)
 async def clear_faults(caller: SignedIn, cluster: ClusterName) -> FaultList:
-    """Repairs what they broke, and returns them."""
+    """Repairs their effects, and returns the cleared faults."""
     found = await located(cluster, caller)
     return fault_list(await Faults(caller.service).clear(found.cluster.id, None, caller.scope))
 
 
-@router.delete("/{fault_id}", summary="Clears one fault")
+@router.delete("/{fault_id}", summary="Clear one fault")
 @serves(Faults.clear)
 async def clear_fault(
-    caller: SignedIn, cluster: ClusterName, fault_id: Annotated[str, Path(description="Id of the fault")]
+    caller: SignedIn, cluster: ClusterName, fault_id: Annotated[str, Path(description="Fault ID")]
 ) -> FaultList:
-    """Repairs what it broke, and returns it."""
+    """Repairs its effects, and returns the cleared fault."""
     found = await located(cluster, caller)
     if not is_name(fault_id):
-        raise NotFoundError("no such fault", remedy="GET /api/v1/faults lists them")
+        raise NotFoundError("fault not found", remedy="GET /api/v1/faults lists them")
     return fault_list(await Faults(caller.service).clear(found.cluster.id, fault_id, caller.scope))
 
 

@@ -43,7 +43,7 @@ class _SignIn(BaseModel):
 @router.get("/v3")
 @serves(Right.SIGN_IN)
 async def version(request: Request) -> dict[str, Any]:
-    """Clients of OpenStack ask this first."""
+    """OpenStack clients request this first."""
     return {"version": {"id": "v3.6", "status": "stable", "links": [{"rel": "self", "href": f"{request.base_url}v3"}]}}
 
 
@@ -54,7 +54,7 @@ async def create_token(request: Request) -> JSONResponse:
     account: Account | None = request.app.state.emulation.account
     given = f"{asked.user}\n{asked.password}".encode(errors="replace")
     if account is None or not secrets.compare_digest(given, f"{account.user}\n{account.password}".encode()):
-        wrong = "The user or the password is wrong."
+        wrong = "The username or password is incorrect."
         raise ApiError(UNAUTHENTICATED, wrong, {"error": {"code": 401, "title": "Unauthorized", "message": wrong}})
     now, domain = datetime.now(UTC), {"id": account.project_id, "name": asked.domain}
     region = asked.project.partition("_")[0]  # a project has the name of its region, or begins with it

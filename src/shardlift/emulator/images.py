@@ -45,10 +45,10 @@ def _own(text: str, images: Sequence[Image], priority: int) -> Image:
     found = _OWN.fullmatch(text)
     if found is None:
         raise UsageError(
-            f"{text!r} is not the name of an image",
+            f"{text!r} is not a valid image name",
             field="images",
             value=text,
-            remedy="write it as CSS does, with the version first: 7.10.2_24.3.0_0910, or 7.10.2_24.3.0_0910=ID",
+            remedy="use the CSS format, with the version first: 7.10.2_24.3.0_0910, or 7.10.2_24.3.0_0910=ID",
         )
     name = found["name"]
     reference = f"{'elasticsearch' if int(found['major']) >= _FIRST_ELASTICSEARCH else 'opensearch'}:{found['version']}"

@@ -33,11 +33,14 @@ class RequestDocument(BaseModel):
     at: str = Field(description="When it arrived")
     call: str | None = Field(description="The operation, such as `upgrade_core`; null if Shardlift has no such call")
     method: str = Field(description="GET, POST, PUT or DELETE")
-    path: str = Field(description="Without the query")
-    query: dict[str, str] = Field(description="The parameters")
-    headers: dict[str, str] = Field(description="In lower case, without credentials")
-    body: Any = Field(description="As JSON if it is that, else as text, up to 16 KiB; null if empty, or a password")
-    status: int | None = Field(description="Of the answer; null without one")
+    path: str = Field(description="Request path, without the query string")
+    query: dict[str, str] = Field(description="Query parameters")
+    headers: dict[str, str] = Field(description="Request headers, in lowercase and without credentials")
+    body: Any = Field(
+        description="Request body as JSON if possible, otherwise as text, up to 16 KiB; null if it is empty or "
+        "contains a password"
+    )
+    status: int | None = Field(description="Response status; null if there was no response")
 
 
 class Journal:

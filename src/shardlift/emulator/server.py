@@ -236,10 +236,10 @@ async def _known(service: Service, project_id: str) -> Cluster | None:
     found = next((cluster for cluster in page.items if cluster.name == NAME), None)
     if found is not None and kind_of(found.driver).real:
         raise UsageError(
-            f"the cluster {NAME} of this home has real nodes",
+            f"the cluster {NAME} in this state directory has real nodes",
             field="--home",
             value=str(service.settings.home),
-            remedy="use another --home",
+            remedy="use a different --home",
         )
     return found
 

@@ -45,7 +45,7 @@ async def require_simulated(service: Service) -> None:
     """Raise RefusedError if a reset would forget something real."""
     real = [one.name for one in (await service.clusters()).items if kind_of(one.driver).real]
     if real or service.settings.database_url:
-        has = f"the real cluster {real[0]}" if real else "a database that others share"
+        has = f"the real cluster {real[0]}" if real else "a shared database"
         raise RefusedError(
             f"this emulator has {has}, so Shardlift does not reset it", remedy="start an emulator without --home"
         )

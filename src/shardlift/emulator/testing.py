@@ -124,7 +124,7 @@ class Emulator:
             with error:
                 details = json.load(error)
             raise UsageError(
-                f"{method} {path.partition('?')[0]} answered {error.code}: {details.get('error_msg')}",
+                f"{method} {path.partition('?')[0]} returned {error.code}: {details.get('error_msg')}",
                 field=details.get("field"),
                 value=details.get("value"),
                 remedy=details.get("remedy"),
@@ -193,10 +193,12 @@ def _present(name: str) -> str:
     """Return the present name of a setting. Warn if it has changed, or if nothing has this name."""
     new = OLD_NAMES.get(f"SHARDLIFT_{name.upper()}", name)
     if new != name:
-        warnings.warn(f"the setting {name} is now called {new}; please rename it", DeprecationWarning, stacklevel=5)
+        warnings.warn(
+            f"the setting {name} has been renamed to {new}; please update it", DeprecationWarning, stacklevel=5
+        )
     elif name not in Settings.model_fields:
         warnings.warn(
-            f"there is no setting {name}, so it changes nothing; `shardlift docs settings` lists all", stacklevel=5
+            f"unknown setting {name} has no effect; `shardlift docs settings` lists all settings", stacklevel=5
         )
     return new
 
@@ -248,7 +250,7 @@ class _Thread:
             self._loop.call_soon_threadsafe(self._over.set)
         self._thread.join(_STOP_S)
         if self._thread.is_alive():
-            raise ShardliftError(f"the emulator did not end within {_STOP_S:.0f} s")
+            raise ShardliftError(f"the emulator did not stop within {_STOP_S:.0f} s")
 
     def _run(self) -> None:
         try:

@@ -53,7 +53,8 @@ def _trust(context: ssl.SSLContext, pem: str) -> None:
         raise UsageError(
             f"the CA file has no usable certificate: {_reason(error)}",
             field="--ca",
-            remedy="give a PEM file, with -----BEGIN CERTIFICATE-----; Elasticsearch writes config/certs/http_ca.crt",
+            remedy="specify a PEM file that contains -----BEGIN CERTIFICATE-----; Elasticsearch creates "
+            "config/certs/http_ca.crt",
         ) from None
 
 
@@ -65,7 +66,7 @@ def _present(context: ssl.SSLContext, pem: str) -> None:
         raise UsageError(
             f"the client certificate cannot be used: {reason}",
             field="--client-cert",
-            remedy="give a PEM file with the certificate and its private key, without a passphrase",
+            remedy="specify a PEM file with the certificate and its private key, without a passphrase",
         ) from None
 
 
@@ -97,7 +98,8 @@ def _certificate(url: str, fingerprint: str) -> str:
             f"no certificate of {with_port(url)} has this fingerprint",
             field="--fingerprint",
             value=fingerprint,
-            remedy=f"the server's own certificate has {digests[0]}; compare it on the node, and give it if it is right",
+            remedy=f"the server certificate has the fingerprint {digests[0]}; verify it on the node, and use it if "
+            "it matches",
         )
     return ssl.DER_cert_to_PEM_cert(chain[digests.index(fingerprint)])
 
@@ -125,24 +127,24 @@ def unreachable(url: str, error: BaseException) -> UsageError:
     if isinstance(error, ssl.SSLCertVerificationError):
         return _untrusted(url, error)
     if isinstance(error, ssl.SSLError):
-        reason = f"{tried} does not speak HTTPS: {_reason(error)}"
+        reason = f"{tried} does not support HTTPS: {_reason(error)}"
         remedy = f"try http://{parts.netloc}{parts.path}"
     elif isinstance(error, socket.gaierror):
         reason, remedy = (
-            f"there is no host {parts.hostname!r}, so Shardlift cannot reach {place}",
-            "check the name, or give the address of a node",
+            f"the host name {parts.hostname!r} does not resolve, so Shardlift cannot reach {place}",
+            "check the name, or specify a node's IP address",
         )
     elif isinstance(error, ConnectionRefusedError):
-        reason = f"nothing listens at {place}"
+        reason = f"nothing is listening at {place}"
         remedy = "check the port (usually 9200), and `network.host` in the node's configuration"
     elif isinstance(error, TimeoutError):
-        reason = f"{place} does not answer within {_CONNECT_S:.0f} s"
-        remedy = "check that this machine may connect there: firewalls often drop the packets"
+        reason = f"{place} did not respond within {_CONNECT_S:.0f} s"
+        remedy = "check that no firewall blocks connections from this machine"
     elif isinstance(error, TooLargeError):
-        reason, remedy = f"{tried} sent an answer without an end", "check that it is the URL of a node"
+        reason, remedy = f"{tried} sent a response that never ends", "check that it is the URL of a node"
     elif parts.scheme == "http":
         reason = f"{tried} closed the connection: {_reason(error)}"
-        remedy = f"if the cluster uses TLS, give https://{parts.netloc}{parts.path}"
+        remedy = f"if the cluster uses TLS, specify https://{parts.netloc}{parts.path}"
     else:
         reason, remedy = f"{tried} closed the connection: {_reason(error)}", "check the URL, and the node's log"
     hint = _usual_port(url) if isinstance(error, ConnectionRefusedError | TimeoutError) else ""
@@ -190,20 +192,20 @@ def _cause(error: object) -> BaseException:
 
 def _no_engine(url: str) -> UsageError:
     return UsageError(
-        f"something answers at {with_port(url)}, but it is neither Elasticsearch nor OpenSearch",
+        f"{with_port(url)} responded, but it is neither Elasticsearch nor OpenSearch",
         field="URL",
         value=url,
-        remedy="give the URL of the REST API (usually port 9200, not that of Kibana or Dashboards), with the path that "
-        "a proxy may need",
+        remedy="specify the URL of the REST API (usually port 9200, not the port of Kibana or Dashboards), including "
+        "any path that a proxy requires",
     )
 
 
 def _unavailable(url: str, status: int) -> UsageError:
     return UsageError(
-        f"{with_port(url)} answers {status}: a proxy there reaches no node, or a node there has not finished its start",
+        f"{with_port(url)} returned {status}: a proxy cannot reach any node, or the node is still starting",
         field="URL",
         value=url,
-        remedy="give the URL of a node that runs, or try again once the nodes have started",
+        remedy="specify the URL of a running node, or try again when the nodes have started",
     )
 
 
@@ -211,15 +213,21 @@ def _untrusted(url: str, error: ssl.SSLCertVerificationError) -> UsageError:
     host = urlsplit(url).hostname
     match error.verify_code:
         case code if code == _EXPIRED:
-            reason, remedy = "has expired", "renew it on the node; until then, --fingerprint or --insecure accept it"
+            reason, remedy = (
+                "has expired",
+                "renew it on the node; until then, use --fingerprint or --insecure to accept it",
+            )
         case code if code == _NOT_YET_VALID:
             reason, remedy = "is not valid yet", "compare the clocks of this machine and the node"
         case code if code in {_WRONG_NAME, _WRONG_ADDRESS}:
-            reason = f"is not for {host}"
-            remedy = "use a name that the certificate has, or pin it with --fingerprint"
+            reason = f"is not valid for {host}"
+            remedy = "use a name that is in the certificate, or pin it with --fingerprint"
         case _:
-            reason = f"comes from an authority that this machine does not know ({error.verify_message})"
-            remedy = "give its certificate with --ca FILE (Elasticsearch: config/certs/http_ca.crt), or --fingerprint"
+            reason = f"is signed by an untrusted CA ({error.verify_message})"
+            remedy = (
+                "specify the CA certificate with --ca FILE (Elasticsearch: config/certs/http_ca.crt), or use "
+                "--fingerprint"
+            )
     return UsageError(f"the certificate of {with_port(url)} {reason}", field="URL", value=url, remedy=remedy)
 
 

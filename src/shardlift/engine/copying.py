@@ -53,7 +53,7 @@ class Copying:
         except EngineError as error:
             failure = error.message
         except (LookupError, TypeError) as error:
-            failure = f"Shardlift does not understand the answer of a search ({type(error).__name__}: {error})"
+            failure = f"unexpected search response ({type(error).__name__}: {error})"
         self.state = replace(self.state, running=False, failure=failure)
 
     async def _create(self, lines: str) -> None:
@@ -67,7 +67,7 @@ class Copying:
             if any(one["status"] != _BUSY for one in failed):
                 break
             await asyncio.sleep(pause_s)
-        raise EngineError(f"{self.new} refuses the document {failed[0]['_id']}: {failed[0]['error'].get('reason')}")
+        raise EngineError(f"{self.new} rejected the document {failed[0]['_id']}: {failed[0]['error'].get('reason')}")
 
 
 def _requests(hits: list[dict[str, Any]]) -> Iterator[str]:

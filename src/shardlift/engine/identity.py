@@ -59,7 +59,11 @@ class Identity:
                 return  # the login may not read it
             raise
         if found not in {None, wanted}:
-            state = "has not joined the cluster" if found == _NO_CLUSTER else "answers, but belongs to another cluster"
+            state = (
+                "has not joined the cluster"
+                if found == _NO_CLUSTER
+                else "is responding, but belongs to a different cluster"
+            )
             raise calls.CallError(f"{node} {state}")
         self.answered(node)
 
@@ -112,6 +116,6 @@ def _most_named(clusters: Mapping[str, str]) -> str | None:
         one, other = (next(node for node, found in clusters.items() if found == cluster) for cluster, _ in counts)
         raise EngineError(
             f"{one} and {other} belong to different clusters",
-            remedy="give only URLs of one cluster; if they should be one, see the logs of both nodes",
+            remedy="specify URLs of only one cluster; if these nodes should be in the same cluster, check both logs",
         )
     return counts[0][0] if counts else None

@@ -61,7 +61,7 @@ class RestIndices:
             answer = await self._transport.ask(calls.block_writes(name))
             waited = bool(answer.get("indices"))  # it does not wait if the index had the block before
         if not answer["acknowledged"] or not all(one["blocked"] for one in answer.get("indices", ())):
-            raise EngineError(f"the engine did not confirm the write block of {name} for every shard")
+            raise EngineError(f"the engine did not confirm the write block on {name} for every shard")
         if not waited:
             await self._writes_end(name)
 
@@ -72,7 +72,7 @@ class RestIndices:
         left = await self._writes(name)
         while left:
             if clock() >= end_s:
-                raise EngineError(f"writes to {name} are still under way")
+                raise EngineError(f"writes to {name} are still in progress")
             await asyncio.sleep(_LOOK_S)
             left &= await self._writes(name)
 
@@ -86,9 +86,9 @@ class RestIndices:
         await self._transport.ask(calls.refresh(name))
         found = await self._transport.ask(calls.count(name))
         if found["_shards"]["failed"]:
-            raise EngineError(f"{request('GET /{}/_count', name)}: {found['_shards']['failed']} shards did not answer")
+            raise EngineError(f"{request('GET /{}/_count', name)}: {found['_shards']['failed']} shards did not respond")
         if not found["_shards"]["successful"]:
-            raise EngineError(f"{request('GET /{}/_count', name)}: no shard answered", status=_STATUS_REFUSED)
+            raise EngineError(f"{request('GET /{}/_count', name)}: no shard responded", status=_STATUS_REFUSED)
         return int(found["count"])
 
     async def begin_reindex(self, old: str, new: str, per_second: int) -> str:
@@ -168,5 +168,5 @@ class RestIndices:
         except (LookupError, TypeError, ValueError):
             found = frozenset()
         if not found:
-            raise EngineError("GET /_nodes: no node said its version")
+            raise EngineError("GET /_nodes: no node reported its version")
         return found

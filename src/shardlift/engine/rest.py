@@ -239,7 +239,9 @@ class RestEngine(RestSnapshots, Engine):
         else:  # the engine would read the names of several nodes, or of none
             ids = [member.id for member in await self.nodes() if member.name == node]
             if not ids:
-                raise EngineError(f"{node} is not in the cluster, and its name has a comma", remedy="start it again")
+                raise EngineError(
+                    f"{node} is not in the cluster, and its name contains a comma", remedy="start it again"
+                )
             await self._transport.ask(calls.exclude_from_voting("node_ids", ids[0]))
         return True
 
@@ -483,7 +485,7 @@ def _read(call: Call, read: Callable[[Any], T], body: Any) -> T:
         return read(body)
     except (LookupError, TypeError, ValueError, AttributeError) as error:
         raise EngineError(
-            f"{call.method} {call.path}: Shardlift does not understand the answer ({type(error).__name__}: {error})"
+            f"{call.method} {call.path}: unexpected response ({type(error).__name__}: {error})"
         ) from error
 
 

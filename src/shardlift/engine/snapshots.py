@@ -39,8 +39,9 @@ _FINISHED = {SnapshotState.SUCCESS, SnapshotState.PARTIAL}
 _MARK = "shardlift_cluster_uuid"
 _NEWER = re.compile(r"unknown field \[|requires (?:Elasticsearch|OpenSearch) version")
 _NEWER_REMEDY = (
-    "the repository is probably intact, but a newer release or the other engine has written to it. OpenSearch cannot "
-    "read one of Elasticsearch 7.12 or later. Restore into the engine that wrote it, and copy the documents from there"
+    "the repository is probably intact, but was written by a newer version or the other engine. OpenSearch cannot "
+    "read repositories from Elasticsearch 7.12 or later. Restore into the engine that wrote it, and copy the "
+    "documents from there"
 )
 _DETAILS = (
     "snapshot", "uuid", "state", "start_time_in_millis", "end_time_in_millis", "shards", "version", f"metadata.{_MARK}",
@@ -211,7 +212,7 @@ class RestSnapshots(ABC):
                 if listing.snapshots
                 else "nothing"
             )
-            listing.problem = f"the engine has read {what} within {self.repository_s:.0f} s"
+            listing.problem = f"the engine read {what} within {self.repository_s:.0f} s"
         except EngineError as error:
             listing.problem = error.message
             if error.status == HTTPStatus.FORBIDDEN:

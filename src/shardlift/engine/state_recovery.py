@@ -15,7 +15,7 @@ from shardlift.errors import EngineError
 from shardlift.model import ClusterSettings, HealthSeen, Observation, ShardCopy
 
 NOT_RECOVERED = "the cluster state is not recovered yet"
-GATEWAY_REMEDY = "start all nodes, or wait for gateway.recover_after_time to pass, then retry"
+GATEWAY_REMEDY = "start all nodes, or wait for gateway.recover_after_time to pass, then try again"
 
 
 class RecoveryGuard:

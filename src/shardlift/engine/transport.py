@@ -71,7 +71,9 @@ class Transport:
         relay: Relay | None = None,
     ) -> None:
         if not endpoints:
-            raise EngineError("Shardlift knows no node of the cluster", remedy=advise("see `shardlift cluster show`"))
+            raise EngineError(
+                "Shardlift has no address for any node of the cluster", remedy=advise("see `shardlift cluster show`")
+            )
         self.timeout_s = request_timeout_s
         self._last_good = next(iter(endpoints))
         self._urls = {name: _base(url) for name, url in endpoints.items()}
@@ -94,7 +96,7 @@ class Transport:
     async def ask_node(self, name: str, call: Call, *, timeout_s: float) -> Json:
         """Return the answer of this node. Tries once and raises EngineError if it fails."""
         if name not in self._urls:
-            raise EngineError(f"{call.method} {call.path}: Shardlift knows no address of the node {name}")
+            raise EngineError(f"{call.method} {call.path}: Shardlift has no address for the node {name}")
         try:
             return await self.send(name, call, timeout_s=timeout_s)
         except CallError as error:
@@ -117,12 +119,12 @@ class Transport:
         if good and call.empty and not text:
             return {}
         if redirects(status):
-            raise CallError(f"{name} answered {status}, and redirects to {_place(url, target)}", status)
+            raise CallError(f"{name} returned {status}, with a redirect to {_place(url, target)}", status)
         try:
             body = await asyncio.to_thread(json.loads, text) if len(text) > _LARGE else json.loads(text)
         except (ValueError, RecursionError):
             if good:
-                raise CallError(f"{name} answered something that is not JSON") from None
+                raise CallError(f"{name} returned a response that is not JSON") from None
             body = None
         if good or (status in call.answers and isinstance(body, Mapping)):
             self.names.translate(body)
@@ -208,7 +210,7 @@ class _Attempt:
             await asyncio.sleep(pause_s)
             pause_s = min(pause_s * 2, _PAUSE_MAX_S)
         answers = "; ".join(self._answers.values())
-        raise EngineError(f"{self._what()}: no node could answer: {answers}", status=self._status, remedy=self._remedy)
+        raise EngineError(f"{self._what()}: no node responded: {answers}", status=self._status, remedy=self._remedy)
 
     async def _send(self, name: str, share_s: float) -> Json:
         await self._transport.identity.require(name, min(share_s, self._transport.timeout_s))
@@ -234,13 +236,15 @@ class _Attempt:
         reason, status = str(error), error.status
         if isinstance(error.cause, TooLargeError):
             raise EngineError(
-                f"{self._what()}: {reason}", remedy="please report it, with the number of nodes and indices"
+                f"{self._what()}: {reason}", remedy="please report this, with the number of nodes and indices"
             ) from None
         if not may_pass(status):
             self._transport.answered(name)
             raise EngineError(f"{self._what()}: {reason}", status=status, remedy=remedy_for(status)) from None
         if _untrusted(error.cause):
-            self._remedy = "renew an expired certificate; for a new one, adopt the cluster again with its CA file"
+            self._remedy = (
+                "renew the certificate if it has expired; if it is new, adopt the cluster again with its CA file"
+            )
         # The last try may have almost no time. Its timeout must not hide what the node said before.
         if name not in self._answers or not isinstance(error.cause, TimeoutError):
             self._answers[name] = reason
@@ -277,18 +281,18 @@ def _place(asked: URL, target: str) -> str:
     try:
         place = asked.join(URL(target)).with_user(None).with_query(None).with_fragment(None)
     except ValueError:
-        return "something that is no URL"
+        return "an invalid URL"
     return printable(place)[:_LENGTH_MAX]
 
 
 def remedy_for(status: int | None) -> str | None:
     """Return what to do about a redirect or a refused login, None for other refusals."""
     if redirects(status):
-        return "Shardlift follows no redirect: give a URL at which the engine itself answers, with https if it uses TLS"
+        return "Shardlift does not follow redirects: specify the engine's own URL, with https if it uses TLS"
     if status == HTTPStatus.UNAUTHORIZED:
-        return "check the user and the password, the API key or the token"
+        return "check the username and password, the API key or the token"
     if status == HTTPStatus.FORBIDDEN:
-        return advise("`shardlift cluster role` prints the role that the login needs")
+        return advise("`shardlift cluster role` prints the role that the account needs")
     return None
 
 
@@ -300,12 +304,12 @@ def missing_privilege(reason: str) -> str | None:
 
 def _no_answer(cause: Exception, timeout_s: float) -> str:
     if isinstance(cause, TimeoutError):
-        return f"did not answer within {timeout_s:.1f} s"
+        return f"did not respond within {timeout_s:.1f} s"
     if isinstance(cause, TooLargeError):
-        return f"sent an answer of more than {_ANSWER_MAX >> 20} MiB"
+        return f"sent a response larger than {_ANSWER_MAX >> 20} MiB"
     if _untrusted(cause):
         why = getattr(cause.certificate_error, "verify_message", None) or cause.certificate_error
-        return f"has a certificate that Shardlift refuses ({printable(why)})"
+        return f"has a certificate that Shardlift does not trust ({printable(why)})"
     if alert := re.search(r"(?:tlsv13?|sslv3|ssl/tls) alert ([a-z ]*[a-z])", str(cause)):
         return f"refused the TLS connection ({alert[1]})"
     return f"{'refused' if _refused(cause) else 'dropped'} the connection"
@@ -313,8 +317,12 @@ def _no_answer(cause: Exception, timeout_s: float) -> str:
 
 def _refusal(name: str, status: int, reason: str) -> str:
     if status == HTTPStatus.FORBIDDEN and (action := missing_privilege(reason)):
-        return f"the login lacks the privilege {action}"
-    return f"{name} refuses the login" if status == HTTPStatus.UNAUTHORIZED else f"{name} answered {status}: {reason}"
+        return f"the account lacks the privilege {action}"
+    return (
+        f"{name} rejected the credentials"
+        if status == HTTPStatus.UNAUTHORIZED
+        else f"{name} returned {status}: {reason}"
+    )
 
 
 def _millis(seconds: float) -> str:

@@ -58,7 +58,7 @@ async def restore_cluster(
     if timeout_s and balancing is not None and balancing.size_bytes:
         takes_s = balancing.size_bytes / copy_rate(await engine.settings(), await engine.recoveries())
         if not worth_waiting(takes_s, timeout_s):
-            return *notes, f"the engine balances the shards by itself now, for about {duration(takes_s)}"
+            return *notes, f"the engine is now rebalancing shards, which will take about {duration(takes_s)}"
     end_s = clock.elapsed_s() + timeout_s
     # Between two rounds of balancing nothing moves for a moment, and the wait ends too early. So the cluster must be
     # stable twice in a row: before the second answer, the engine begins the next round.
@@ -68,7 +68,7 @@ async def restore_cluster(
         times = times + 1 if health.stable and not health.timed_out else 0
         if not health.stable:
             moving = f"{health.relocating} shard copies are relocating, {health.initializing} are initializing"
-            await report(f"the cluster to become stable: {moving}")
+            await report(f"the cluster to stabilize: {moving}")
     return notes
 
 
@@ -102,7 +102,7 @@ def zones_left_empty(plan: Plan, nodes: Iterable[Node], done: Collection[str]) -
     kept = {node.zone for node in nodes if holds_data(node, None) and node.name not in moved}
     if plan.forced is None or not (empty := [zone for zone in plan.forced.emptied if zone not in kept]):
         return ()
-    return (f"remove {some(empty)} from {plan.forced.setting}: the engine reserves copies there, and no node is left",)
+    return ((f"remove {some(empty)} from {plan.forced.setting}: the engine reserves shard copies for empty zones"),)
 
 
 async def _turn_aware(undo_log: UndoLog, engine: Engine, plan: Plan) -> tuple[str, ...]:
@@ -115,10 +115,10 @@ async def _turn_aware(undo_log: UndoLog, engine: Engine, plan: Plan) -> tuple[st
         return ()  # someone has set it in the meantime
     problem = not_apart(seen.nodes, seen.indices, plan.zone_attribute)
     if problem and held is None:
-        return (f"zone awareness stays off: {problem}",)
+        return (f"zone awareness remains disabled: {problem}",)
     refused = await _keep(undo_log, AWARE_OF, plan.zone_attribute)
     now = f"{AWARE_OF} is {plan.zone_attribute}"
-    return refused or (f"the engine now keeps copies of a shard in different zones ({now}), and moves some for that",)
+    return refused or (f"zone awareness is now enabled ({now}), so the engine is relocating some shards",)
 
 
 async def _keep(undo_log: UndoLog, key: str, value: str) -> tuple[str, ...]:
@@ -128,7 +128,7 @@ async def _keep(undo_log: UndoLog, key: str, value: str) -> tuple[str, ...]:
     except EngineError as error:
         if error.status != _BAD_REQUEST:
             raise
-        return (f"the engine refused {value} for {key}: {error.message}",)
+        return (f"the engine rejected {value} for {key}: {error.message}",)
     return ()
 
 
@@ -144,7 +144,7 @@ async def _keep_forced(undo_log: UndoLog, engine: Engine, forced: ForcedZones | 
     settings = await engine.settings()
     now = settings.effective(key) if held is None else settings.layer(held.layer).get(key)
     if await undo_log.value_disputed(key):
-        return (f"another client changed {key}, and it stays so: check that it fits the new zones",)
+        return ((f"another client changed {key}, so Shardlift left it unchanged: check that it matches the new zones"),)
     was = words(now if held is None else held.before) or forced.configured
     data = [node.attributes for node in await engine.nodes() if node.holds_data]
     here = {attributes[forced.attribute] for attributes in data if forced.attribute in attributes}

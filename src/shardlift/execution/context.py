@@ -181,7 +181,7 @@ class StepContext:
 
     @property
     def keeper(self) -> Keeper:
-        return able(self.hosts, Keeper, "keep files")
+        return able(self.hosts, Keeper, "save rollback data")
 
     @property
     def zone(self) -> str:

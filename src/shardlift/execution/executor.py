@@ -291,10 +291,10 @@ class Executor:
             await self._journal_failure(plan.name, step, error, await self._log_of(ctx, step))
             raise Stop(plan.name, step, error.message) from None
         except Exception as error:  # noqa: BLE001  (whatever breaks, the task must end FAILED and say so)
-            _log.exception("sub-step broke", task=task_id, node=plan.name, step=step.title)
+            _log.exception("unexpected error in sub-step", task=task_id, node=plan.name, step=step.title)
             ours = ShardliftError(
-                f"an error in Shardlift itself: {type(error).__name__}: {error}",
-                remedy=advise("see the log of `shardlift serve`, report it, then retry"),
+                f"internal error in Shardlift: {type(error).__name__}: {error}",
+                remedy=advise("check the log of `shardlift serve`, report the error, then try again"),
             )
             await self._journal_failure(plan.name, step, ours, {})
             raise Stop(plan.name, step, ours.message) from None

@@ -26,6 +26,7 @@ from shardlift.model import (
 from shardlift.planning.gates import gate_findings, gates_unknown
 from shardlift.store.journal import Journal
 from shardlift.system.clock import Clock
+from shardlift.text.readable import counted
 
 _PAUSE_LAST_S = 60.0
 
@@ -97,16 +98,16 @@ class NextNode:
         seen = "; ".join(f"{one.rule}: {one.subject}: {one.evidence}" for one in findings)
         if gates.on_breach is OnBreach.FAIL:
             raise StepFailedError(
-                f"{len(findings)} gates are closed, so {node} does not begin",
+                f"{counted(len(findings), 'gate is', 'gates are')} closed, so {node} cannot start",
                 findings=findings,
-                remedy="see what loads the cluster, then retry",
+                remedy="find the cause of the cluster load, then try again",
             )
         evidence = {"task_id": self.task.id, "findings": [one.as_dict() for one in findings]}
         if gates.on_breach is OnBreach.PAUSE or waited_s >= gates.wait_timeout_s:
             waited = f" for {waited_s:.0f} s" if gates.on_breach is OnBreach.WAIT else ""
-            reason = f"an operator to reduce the load and resume it; its gates were closed{waited} ({seen})"
+            reason = f"an operator to reduce the load and resume the task; its gates were closed{waited} ({seen})"
             raise SuspendedError(Wait(WaitKind.PAUSE, reason, evidence), pause=True)
-        reason = f"its gates ({seen}); it pauses after {gates.wait_timeout_s:.0f} s of that"
+        reason = f"its gates to open ({seen}); the task pauses if they stay closed for {gates.wait_timeout_s:.0f} s"
         await self._report(Wait(WaitKind.GATES, reason, evidence))
 
     async def _report(self, waits: Wait | None) -> None:

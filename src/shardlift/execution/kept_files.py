@@ -18,9 +18,9 @@ async def free_kept_files(journal: WayBackJournal, hosts: Hosts, cluster: Cluste
     async def free(key: str, node: Node) -> str:
         journal.lease.check()
         try:
-            await able(hosts, Keeper, "free kept files").free_kept(node, key=key)
+            await able(hosts, Keeper, "delete rollback data").free_kept(node, key=key)
         except DriverError as error:
-            return f"the host of {node.name} still has kept files: {error.message}"
+            return f"the host of {node.name} still has rollback data: {error.message}"
         return ""
 
     left: list[str] = []

@@ -59,7 +59,7 @@ class LastStep:
 
     async def report(self, waiting_for: str | None) -> None:
         """Report what the task waits for before it ends. None is for the usual reason."""
-        waiting_for = waiting_for or "the cluster to become stable"
+        waiting_for = waiting_for or "the cluster to stabilize"
         if self.node is None or waiting_for == self.waiting_for:
             return
         self.waiting_for = waiting_for

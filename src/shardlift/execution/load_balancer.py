@@ -57,7 +57,7 @@ class ClusterLoadBalancer:
             else:
                 pools = await self._retry(lambda: client.pools(node))
                 if pools == ():
-                    return "it sent no clients to the node before", pools
+                    return "it was not sending traffic to the node", pools
                 before = None if pools is None else ",".join(pools)
                 await self.journal.add_change(self.task_id, TRAFFIC, layer="", key="", before=before, ours=node.name)
             return await self._retry(lambda: client.remove(node, pools, downtime=downtime)), pools
@@ -90,12 +90,12 @@ class ClusterLoadBalancer:
         for name in dict.fromkeys(change.ours for change in changes):
             node = next((one for one in self.cluster.nodes if one.name == name), None)
             if node is None or name not in members or not await self.engine.answers(name):
-                notes.append(f"{name} is not up, and stays out of the load balancer until it is")
+                notes.append(f"{name} is down, and stays out of the load balancer until it is up")
                 continue
             try:
                 await self.put_back(node)
             except HookError as error:
-                notes.append(f"{name} is not back in the load balancer yet ({error.message}); Shardlift tries again")
+                notes.append(f"{name} is not back in the load balancer yet ({error.message}); Shardlift will retry")
         return tuple(notes)
 
     async def sessions(self, node: Node) -> int | None:
@@ -105,7 +105,7 @@ class ClusterLoadBalancer:
         """Someone removed the hook in the meantime. That person got a list of the nodes that were out."""
         for change in changes:
             self.journal.lease.check()
-            await self.journal.change_restored(change.id, "the cluster has no traffic hook any more")
+            await self.journal.change_restored(change.id, "the cluster no longer has a traffic hook")
         return ()
 
     async def _retry(self, act: Callable[[], Awaitable[T]]) -> T:

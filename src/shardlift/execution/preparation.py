@@ -65,7 +65,9 @@ async def prepare_task(context: ClusterContext, task: Task) -> None:
     )
     if blocking := tuple(one for one in check_hosts(rule_input) if one.severity is Severity.BLOCK):
         remedies = join_remedies("; ", dict.fromkeys(one.remedy for one in blocking))
-        raise StepFailedError("the hosts are not ready", findings=blocking, remedy=advise("{}; then retry", remedies))
+        raise StepFailedError(
+            "the hosts are not ready", findings=blocking, remedy=advise("{}; then try again", remedies)
+        )
 
 
 async def shown(context: ClusterContext, task: Task, work: Coroutine[Any, Any, T]) -> T:

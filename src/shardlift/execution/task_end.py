@@ -87,13 +87,13 @@ class TaskEnd:
         for name in at_work:
             await self._context.journal.returned(self._task.id, name)
         done = self._run.done_nodes()
-        account = [f"ended on request: {partial_account(self._task, done, self._context.image)}"]
+        account = [f"aborted on request: {partial_account(self._task, done, self._context.image)}"]
         if keys := await self._context.journal.restored_keys(self._task.id):
             account.append(f"settings restored: {', '.join(keys)}")
         account += () if done else await self._procedure.describe_leftovers()
         account += zones_left_empty(self._task.plan, self._context.cluster.nodes, done)
         if done and self._task.kind is TaskKind.UPGRADING:
-            account.append("the cluster runs two versions until a new upgrade takes the nodes that are left")
+            account.append("the cluster runs two versions until you upgrade the remaining nodes")
         return await self._end(TaskStatus.PARTIAL_FAILED if done else TaskStatus.FAILED, *account, *notes)
 
     async def suspend(self, suspended: SuspendedError) -> TaskStatus:
@@ -128,10 +128,10 @@ class TaskEnd:
         try:
             notes = await self._run.retry(partial(restore, balancing=self._task.plan.balancing))
         except EngineError as error:
-            notes = (f"settings are not restored yet ({error.message}); Shardlift tries again",)
+            notes = (f"the settings are not restored yet ({error.message}); Shardlift will retry",)
         if removed := await context.journal.archived(self._task.id):
             notes += (f"removed cluster settings that the new version does not support: {', '.join(removed)}",)
         try:
             return *notes, *await self._run.retry(context.load_balancer.restore)
         except EngineError as error:
-            return *notes, f"nodes are not back in the load balancer yet ({error.message}); Shardlift tries again"
+            return *notes, f"nodes are not back in the load balancer yet ({error.message}); Shardlift will retry"

@@ -90,7 +90,7 @@ class TaskRun:
                 failed = 1 if clock.elapsed_s() - begun_s > _LONG_S else failed + 1
                 if failed == _ENGINE_ATTEMPTS:
                     raise
-                _log.info("the cluster did not answer, trying again", task=self.task.id, error=error.message)
+                _log.info("the cluster did not respond, retrying", task=self.task.id, error=error.message)
             await clock.sleep(_ENGINE_PAUSE_FIRST_S * 2 ** (failed - 1))
 
     async def hold(self) -> None:

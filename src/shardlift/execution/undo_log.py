@@ -33,9 +33,9 @@ class ArchivedSettingsError(EngineError):
 
     def __init__(self, settings: ClusterSettings) -> None:
         super().__init__(
-            "no_archived_settings: the cluster refuses every change of its settings because it keeps unknown ones: "
+            "no_archived_settings: the cluster rejects all settings updates because it has archived settings: "
             f"{', '.join(settings.archived)}",
-            remedy=advise("{}, then retry", archived_removal(settings)),
+            remedy=advise("{}, then try again", archived_removal(settings)),
             status=_BAD_REQUEST,
         )
 
@@ -72,7 +72,9 @@ class UndoLog:
         """Set our value again. If another client has changed it, record their value and return a line."""
         note = ""
         if now != change.before:
-            note = f"another client set {change.key} to {now!r}; Shardlift keeps it at {change.ours!r} until the end"
+            note = (
+                f"another client set {change.key} to {now!r}; Shardlift keeps it at {change.ours!r} until the task ends"
+            )
             # The new row comes first. In the other order, a crash in between would lose our change.
             await self._add(VALUE, change.layer, change.key, before=now, ours=change.ours)
             await self._journal.change_restored(change.id, note)
@@ -352,13 +354,17 @@ class UndoLog:
 
     async def _undo_value(self, change: SettingChange, now: str | None) -> str:
         if change.kind == LIMIT and not change.ours:
-            return f"another client changed {change.key}; it stays at {now!r}"
+            return f"another client changed {change.key}, so Shardlift left it at {now!r}"
         if now == change.before:
             return ""
         if now is None and change.layer == "transient":
-            return f"the transient setting {change.key} is gone: all nodes have stopped, or another client removed it"
+            return (
+                f"the transient setting {change.key} is gone: the whole cluster restarted, or another client removed it"
+            )
         if now not in _our_values(change):
-            return f"another client changed {change.key} from {change.ours!r} to {now!r}; it stays so"
+            return (
+                f"another client changed {change.key} from {change.ours!r} to {now!r}, so Shardlift left it unchanged"
+            )
         await self._put_back(change, change.before)
         return ""
 
@@ -375,7 +381,7 @@ class UndoLog:
             else value not in ours and now in ours
         )
         if left:
-            raise EngineError(f"the cluster keeps {change.key} at {now!r}, although it has accepted a new value")
+            raise EngineError(f"{change.key} is still {now!r}, although the cluster accepted a new value")
 
     async def _put(self, layer: str, key: str, value: str | None, task_id: str = "") -> None:
         """`task_id`: the task that made the change, if it is not the current one."""

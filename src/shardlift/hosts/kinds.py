@@ -57,6 +57,9 @@ def select_driver(access: Access) -> str:
 def kind_of(driver: str) -> Kind:
     if driver not in KINDS:
         raise UsageError(
-            f"no driver {driver!r}", field="driver", value=driver, remedy=f"choose one of: {', '.join(CREATED_KINDS)}"
+            f"unknown driver {driver!r}",
+            field="driver",
+            value=driver,
+            remedy=f"choose one of: {', '.join(CREATED_KINDS)}",
         )
     return KINDS[driver]

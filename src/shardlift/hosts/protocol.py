@@ -481,5 +481,5 @@ _Able = TypeVar("_Able", bound=Hosts)
 def able(hosts: Hosts, ability: Callable[[], _Able], to: str) -> _Able:
     """Return the hosts as a driver with this ability. Raises DriverError if they lack it. `to`: what needs it."""
     if not isinstance(hosts, cast("type", ability)):  # mypy accepts no abstract class as `type[_Able]`
-        raise DriverError(f"Shardlift cannot {to} on the hosts of this cluster", remedy="do it there yourself")
+        raise DriverError(f"Shardlift cannot {to} on the hosts of this cluster", remedy="do it manually on the hosts")
     return cast("_Able", hosts)

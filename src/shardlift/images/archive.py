@@ -69,7 +69,7 @@ class _Metered:
         content = self._source.read(size if 0 <= size <= self.left_bytes else self.left_bytes + 1)
         self.left_bytes -= len(content)
         if self.left_bytes < 0:
-            raise ValueError(f"the names and headers in it take more than {_LISTING_MAX_BYTES} bytes")
+            raise ValueError(f"its file names and headers exceed {_LISTING_MAX_BYTES} bytes")
         return content
 
 
@@ -95,13 +95,15 @@ class _Opened:
                 if info.flag_bits & _ENCRYPTED:
                     raise ValueError("it is encrypted")
                 if info.compress_type not in (zipfile.ZIP_STORED, zipfile.ZIP_DEFLATED):  # others unpack without limit
-                    raise ValueError(f"{info.filename!r} is compressed by method {info.compress_type}, not by deflate")
+                    raise ValueError(
+                        f"{info.filename!r} uses compression method {info.compress_type} instead of deflate"
+                    )
                 mode = info.external_attr >> 16
                 yield _Entry(info.filename, mode, info.file_size, info.is_dir(), self._link(info, mode), info)
             return
         for member in self._source:
             if not (member.isfile() or member.isdir() or member.issym()):
-                raise ValueError(f"{member.name!r} is neither a file, a folder nor a symbolic link")
+                raise ValueError(f"{member.name!r} is neither a file, a directory nor a symbolic link")
             link = member.linkname if member.issym() else None
             yield _Entry(member.name, member.mode, member.size, member.isdir(), link, member)
 
@@ -113,7 +115,7 @@ class _Opened:
         with self._source.open(info) as content:
             target = content.read(_LINK_MAX_BYTES + 1)
         if len(target) > _LINK_MAX_BYTES:
-            raise ValueError(f"the target of the link {info.filename!r} has more than {_LINK_MAX_BYTES} bytes")
+            raise ValueError(f"the target of the link {info.filename!r} is longer than {_LINK_MAX_BYTES} bytes")
         return target.decode()
 
     def open(self, entry: _Entry) -> IO[bytes]:
@@ -152,7 +154,7 @@ def _opened(path: Path) -> Iterator[_Opened]:
             raise
         raise DriverError(
             f"{path} is not a usable engine archive: {error}",
-            remedy="use the unchanged .zip or .tar.gz of an OpenSearch or Elasticsearch release",
+            remedy="use the unmodified .zip or .tar.gz of an OpenSearch or Elasticsearch release",
         ) from None
 
 
@@ -164,10 +166,10 @@ def read_release(path: Path) -> tuple[EngineKind, Version]:
             if match is not None:
                 return EngineKind(match[1]), Version.parse(match[2])
     raise UsageError(
-        f"{path} is no archive of OpenSearch or Elasticsearch: it has no lib/*-core-<version>.jar",
+        f"{path} is not an OpenSearch or Elasticsearch archive: it has no lib/*-core-<version>.jar",
         field="file",
         value=str(path),
-        remedy="use the unchanged .zip or .tar.gz of a release",
+        remedy="use the unmodified .zip or .tar.gz of a release",
     )
 
 
@@ -223,7 +225,7 @@ def _common_top(entries: list[_Entry]) -> int:
 def _safe_parts(name: str) -> tuple[str, ...]:
     path = PurePosixPath(name)
     if path.is_absolute() or ".." in path.parts or "\\" in name or "\0" in name:
-        raise ValueError(f"the path {name!r} leads outside the archive")
+        raise ValueError(f"the path {name!r} points outside the archive")
     return path.parts
 
 
@@ -239,7 +241,7 @@ def _write(archive: _Opened, entry: _Entry, into: Path, parts: tuple[str, ...]) 
     if entry.link is not None:
         inside = (target.parent / entry.link).resolve()
         if PurePosixPath(entry.link).is_absolute() or not inside.is_relative_to(into.resolve()):
-            raise ValueError(f"the link {entry.name!r} leads outside the archive")
+            raise ValueError(f"the link {entry.name!r} points outside the archive")
         target.symlink_to(entry.link)
         return
     with archive.open(entry) as source, target.open("xb") as sink:

@@ -50,7 +50,7 @@ class Catalogue:
         self._added_path = images_path / _ADDED
         self._added_file = str(self._added_path)
         shipped = resources.files("shardlift.images").joinpath("catalogue.toml").read_text("utf-8")
-        self._shipped = tuple(image_of(table, "the shipped catalogue") for table in tomllib.loads(shipped)["image"])
+        self._shipped = tuple(image_of(table, "the built-in catalog") for table in tomllib.loads(shipped)["image"])
         self._known: tuple[_Stamp, tuple[Image, ...], _Added] | None = None
 
     def all(self) -> tuple[Image, ...]:
@@ -105,16 +105,18 @@ class Catalogue:
             return newest[0]
         if newest:
             both = " or ".join(sorted(image.reference for image in newest))
-            raise UsageError(f"{ref!r} can mean {both}", field="image", value=ref, remedy="write the engine too")
+            raise UsageError(
+                f"{ref!r} could mean {both}", field="image", value=ref, remedy="specify the engine as well"
+            )
         names = [*dict.fromkeys(image.reference for image in sorted(images, key=lambda one: one.version))]
         near = similar(ref, names)
         hint = f"did you mean {' or '.join(near)}? " if near else ""
-        hint = f"Shardlift cannot read this entry, which may be it: {added.problems[0]}. " if added.problems else hint
+        hint = f"this unreadable entry may be the one you mean: {added.problems[0]}. " if added.problems else hint
         raise NotFoundError(
-            f"the catalogue has no image {ref!r}",
+            f"the catalog has no image {ref!r}",
             field="image",
             value=ref,
-            remedy=f"{hint}`shardlift image list` shows all images",
+            remedy=f"{hint}`shardlift image list` lists all images",
         )
 
     def add(self, file: Path, *, description: str | None = None, priority: int = _ADDED_PRIORITY) -> Image:
@@ -125,10 +127,10 @@ class Catalogue:
         """
         if not file.is_file():
             raise UsageError(
-                f"there is no file {file}",
+                f"file {file} not found",
                 field="file",
                 value=str(file),
-                remedy="give an engine archive (.zip, .tar.gz), or a .toml file that describes one",
+                remedy="specify an engine archive (.zip, .tar.gz), or a .toml file that describes one",
             )
         is_text = file.suffix.lower() == ".toml"
         image = described(file, priority) if is_text else from_archive(file, description, priority)
@@ -149,7 +151,7 @@ class Catalogue:
         except Timeout:
             raise BusyError(
                 f"another process has locked {self._added_path} for {_LOCK_TIMEOUT_S} s",
-                remedy="wait for it, or end it, then retry",
+                remedy="wait for it or stop it, then try again",
             ) from None
         return image
 
@@ -201,7 +203,7 @@ def _require_free_name(image: Image, images: Iterable[Image]) -> None:
                 f"the display name {image.display_name} belongs to another image: {other.reference} ({other.id})",
                 field="display_name",
                 value=image.display_name,
-                remedy="write a .toml file with `path` and another `display_name`, and add that file",
+                remedy="write a .toml file with `path` and a different `display_name`, and add that file",
             )
 
 
@@ -216,7 +218,7 @@ def _tables(content: bytes, source: str) -> list[dict[str, object]]:
 
 
 def _damaged(source: str, why: object) -> DriverError:
-    return DriverError(f"{source} is damaged: {why}", remedy="repair the file, or remove it and add its images again")
+    return DriverError(f"{source} is corrupt: {why}", remedy="repair the file, or remove it and add its images again")
 
 
 def _as_toml(table: Mapping[str, object]) -> str:

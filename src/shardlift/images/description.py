@@ -5,7 +5,8 @@ from __future__ import annotations
 import difflib
 import re
 import uuid
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from contextlib import suppress
 from pathlib import Path
 
 from shardlift.config.home import path_part
@@ -13,6 +14,10 @@ from shardlift.config.reading import content_of, toml_of
 from shardlift.errors import UsageError
 from shardlift.images.archive import digest, read_release
 from shardlift.model import EngineKind, Image, Version
+from shardlift.model.values import WrongValueError
+from shardlift.model.values.addresses import fingerprint
+from shardlift.model.values.numbers import size
+from shardlift.model.values.releases import release
 from shardlift.releases.java import java_range
 
 _NAMESPACE = uuid.UUID("6f0d6a3e-3a0f-5d6b-9a55-6a0c4f0f7c11")
@@ -53,16 +58,16 @@ def described(file: Path, priority: int) -> Image:
         archive = file.parent / where
         if not archive.is_file():
             raise UsageError(
-                f"{file} names the archive {archive}, which does not exist",
+                f"{file} refers to the archive {archive}, which does not exist",
                 field="path",
                 value=where,
-                remedy="correct `path`; it is relative to the folder of the .toml file",
+                remedy="correct `path`; it is relative to the directory of the .toml file",
             )
         found = from_archive(archive, None, priority)
         wanted = table.get("sha256", found.sha256)
         if wanted != found.sha256:
             raise UsageError(
-                f"{archive} has the sha256 {found.sha256}, but {file} says {wanted}",
+                f"{archive} has the sha256 {found.sha256}, but {file} specifies {wanted}",
                 field="sha256",
                 value=wanted,
                 remedy="download the archive again; if you trust this one, correct `sha256`",
@@ -75,9 +80,9 @@ def described(file: Path, priority: int) -> Image:
                 f"{file} has {f'a number as `{field}`' if number else f'no `{field}`'}",
                 field=field,
                 value=table.get(field),
-                remedy=f'write it in quotes, such as {field} = "3.4.0"'
+                remedy=f'put it in quotes, such as {field} = "3.4.0"'
                 if number
-                else "it needs engine, version, sha256, and either path or url",
+                else "it requires engine, version, sha256, and either path or url",
             )
     engine, version = _release(table, str(file))
     low, high = java_range(engine, version)
@@ -101,7 +106,10 @@ def _table(file: Path) -> dict[str, object]:
         table: dict[str, object] = toml_of(content_of(file, "file", _DESCRIPTION_MAX_BYTES))
     except ValueError as error:
         raise UsageError(
-            f"{file} is not valid TOML: {error}", field="file", value=str(file), remedy="correct the file, then retry"
+            f"{file} is not valid TOML: {error}",
+            field="file",
+            value=str(file),
+            remedy="correct the file, then try again",
         ) from None
     inner = table.get("image")
     tables = inner if isinstance(inner, list) else [inner]
@@ -112,7 +120,7 @@ def _table(file: Path) -> dict[str, object]:
             f"{file} describes more than one image",
             field="file",
             value=str(file),
-            remedy="give each image a file of its own",
+            remedy="use a separate file for each image",
         )
     return dict(tables[0])
 
@@ -130,14 +138,30 @@ def _as_people_write(table: Mapping[str, object], file: str) -> dict[str, object
                 remedy=f"did you mean `{near[0]}`?" if near else f"the fields are {', '.join(Image.__slots__)}",
             )
         known[usual] = known.pop(name)
-    for name in ("priority", "size_bytes", "java_min", "java_max"):
+    for name in ("priority", "java_min", "java_max"):
         if isinstance(text := known.get(name), str) and re.fullmatch(r"[0-9]{1,18}", text.strip()):
             known[name] = int(text)
     if isinstance(known.get("engine"), str):
         known["engine"] = str(known["engine"]).strip().lower()
-    if isinstance(known.get("sha256"), str):  # sha256sum writes the name of the file behind it
-        known["sha256"] = str(known["sha256"]).strip().partition(" ")[0].lower()
+    parsers: dict[str, Callable[[str], object]] = {
+        "version": _parse_version,
+        "sha256": _parse_digest,
+        "size_bytes": size,
+    }
+    for name, parse in parsers.items():
+        if isinstance(text := known.get(name), str):
+            with suppress(WrongValueError):  # `image_of` reports it
+                known[name] = parse(text)
     return known
+
+
+def _parse_version(text: str) -> str:
+    return release(text).rpartition(":")[2]
+
+
+def _parse_digest(text: str) -> str:
+    """Also accept the output of `sha256sum` and `shasum --tag`, which include the file name."""
+    return found[0].lower() if (found := re.search(r"\b[0-9a-fA-F]{64}\b", text)) else fingerprint(text)
 
 
 def _added_id(engine: EngineKind, version: Version, sha256: str) -> str:
@@ -149,7 +173,7 @@ def _release(table: Mapping[str, object], source: str) -> tuple[EngineKind, Vers
     engine, version = str(table["engine"]), str(table["version"])
     if engine not in set(EngineKind):
         raise UsageError(
-            f"{source}: there is no engine {engine!r}",
+            f"{source}: unknown engine {engine!r}",
             field="engine",
             value=engine,
             remedy=f"the engines are {' and '.join(EngineKind)}",
@@ -166,13 +190,13 @@ def image_of(table: Mapping[str, object], source: str) -> Image:
     def text(field: str) -> str:
         value = table.get(field)
         if not isinstance(value, str) or not value:
-            raise UsageError(f"{source}: `{field}` must be text", field=field, value=value)
+            raise UsageError(f"{source}: `{field}` must be a string", field=field, value=value)
         return value
 
     def number(field: str) -> int:
         value = table.get(field)
         if not isinstance(value, int) or isinstance(value, bool) or value < 0:
-            raise UsageError(f"{source}: `{field}` must be a whole number, 0 or more", field=field, value=value)
+            raise UsageError(f"{source}: `{field}` must be a whole number, 0 or greater", field=field, value=value)
         return value
 
     places = {name: text(name) for name in ("coordinates", "path", "url") if table.get(name) is not None}
@@ -187,7 +211,7 @@ def image_of(table: Mapping[str, object], source: str) -> Image:
             value=places["coordinates"],
         )
     if "url" in places and not places["url"].startswith(("https://", "http://")):
-        raise UsageError(f"{source}: `url` must begin with http:// or https://", field="url", value=places["url"])
+        raise UsageError(f"{source}: `url` must start with http:// or https://", field="url", value=places["url"])
     engine, version = _release(table, source)
     return Image(
         id=text("id"),

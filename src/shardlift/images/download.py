@@ -95,7 +95,7 @@ def _download(image: Image, url: str, target: Path, progress: Progress | None) -
                     for block in answer.iter_bytes():
                         sink.write(block)
                         if sink.tell() > _ARCHIVE_MAX_BYTES:
-                            raise _unreachable(image, f"{url} sends more than {_ARCHIVE_MAX_BYTES} bytes")
+                            raise _unreachable(image, f"{url} sent more than {_ARCHIVE_MAX_BYTES} bytes")
                         if progress is not None:
                             progress(answer.num_bytes_downloaded, total)
                 return
@@ -104,14 +104,13 @@ def _download(image: Image, url: str, target: Path, progress: Progress | None) -
 def cause_of(error: BaseException) -> str:
     """Return why a download failed. A company's proxy often has a certificate that nobody has told this machine."""
     if isinstance(error, httpx.HTTPStatusError):
-        return f"{error.request.url} answered {error.response.status_code} {error.response.reason_phrase}"
+        return f"{error.request.url} returned {error.response.status_code} {error.response.reason_phrase}"
     below: BaseException | None = error
     while below is not None:
         if isinstance(below, ssl.SSLCertVerificationError):
             return (
-                f"the server's certificate comes from an authority that this machine does not know "
-                f"({below.verify_message}). Add that authority to those of the system, or name its file in "
-                "SHARDLIFT_TLS_CA_FILE"
+                f"the server's certificate is signed by an untrusted CA ({below.verify_message}). Add that CA to the "
+                "system trust store, or set SHARDLIFT_TLS_CA_FILE to its file"
             )
         below = below.__cause__ or below.__context__
     return str(error) or type(error).__name__
@@ -120,6 +119,6 @@ def cause_of(error: BaseException) -> str:
 def _unreachable(image: Image, cause: str) -> DriverError:
     return DriverError(
         f"Shardlift cannot download {image.reference}: {cause}",
-        remedy="check the network and proxy settings, then pull again; or, without a network, set SHARDLIFT_IMAGE_CACHE"
-        " to a folder with the archive, or run `shardlift image add FILE`",
+        remedy="check the network and proxy settings, then pull again; or, without a network, set "
+        "SHARDLIFT_IMAGE_CACHE to a directory with the archive, or run `shardlift image add FILE`",
     )

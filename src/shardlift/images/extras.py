@@ -34,10 +34,10 @@ def read_extra(file: Path) -> Extra | None:
         match = _PACKAGE.fullmatch(file.name.lower())
         if match is None:
             raise UsageError(
-                f"the name of {file} does not say which release it has",
+                f"the name of {file} does not contain a version",
                 field="file",
                 value=str(file),
-                remedy="give the package its original name, such as opensearch-3.4.0-linux-x64.deb",
+                remedy="restore the package's original name, such as opensearch-3.4.0-linux-x64.deb",
             )
         _require_package(file, match[3])
         return Extra(f"{match[1]}:{match[2]}", match[3])
@@ -48,7 +48,7 @@ def read_extra(file: Path) -> Extra | None:
         return None
     folder, engine, version = found
     if not _PLUGIN_NAME.fullmatch(folder):
-        raise UsageError(f"{file} has a plugin with an unusual name: {folder}", field="file", value=str(file))
+        raise UsageError(f"{file} contains a plugin with an invalid name: {folder}", field="file", value=str(file))
     return Extra(f"{engine}:{version}", folder)
 
 
@@ -57,9 +57,9 @@ def _require_package(file: Path, kind: str) -> None:
     with file.open("rb") as source:
         begin = source.read(_SHOWN_BYTES)
     if not begin.startswith(_MAGIC[kind]):
-        why = f"it begins with {begin.decode('latin-1')!a}" if begin else "it is empty"
+        why = f"it starts with {begin.decode('latin-1')!a}" if begin else "it is empty"
         raise UsageError(
-            f"{file} is no {kind} package: {why}", field="file", value=str(file), remedy="download it again"
+            f"{file} is not a {kind} package: {why}", field="file", value=str(file), remedy="download it again"
         )
 
 

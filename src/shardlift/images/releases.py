@@ -49,6 +49,6 @@ def newer_releases(listed: Iterable[Version], known: Iterable[Version]) -> tuple
 
 def _unlisted(engine: EngineKind, why: str) -> DriverError:
     return DriverError(
-        f"the Maven repository lists no release of {engine}: {why}",
+        f"the Maven repository lists no {engine} releases: {why}",
         remedy="check the network and proxy settings, then try again",
     )

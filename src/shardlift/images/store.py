@@ -79,7 +79,7 @@ class ImageStore:
         marker = _marker(path)
         if not marker:
             raise DriverError(
-                f"this host has no unpacked engine of the image {image_id} at {path}",
+                f"the image {image_id} is not unpacked at {path} on this host",
                 remedy="pull the image with `shardlift image pull`",
             )
         return UnpackedImage(
@@ -97,7 +97,7 @@ class ImageStore:
         """Return the verified archive, and download it if it is missing. Raises DriverError if that fails."""
         if not image.sha256:
             raise DriverError(
-                f"the catalogue has no archive of {image.reference}",
+                f"the catalog has no archive for {image.reference}",
                 remedy="download the vendor's archive for Linux, and run `shardlift image add FILE`",
             )
         target = self.archive_path(image)
@@ -114,7 +114,7 @@ class ImageStore:
         archive = self.pull(image)
         if zipfile.is_zipfile(archive):
             raise DriverError(
-                f"the archive of {image.reference} is a minimal distribution, and not one for servers",
+                f"the archive of {image.reference} is a minimal distribution, and is not suitable for servers",
                 remedy="download the vendor's .tar.gz for Linux, and run `shardlift image add FILE`",
             )
         return archive
@@ -187,15 +187,15 @@ class ImageStore:
         except Timeout:
             raise BusyError(
                 f"another process has been pulling {image.reference} for {_LOCK_TIMEOUT_S} s",
-                remedy="wait for it, or end it, then pull again",
+                remedy="wait for it or stop it, then pull again",
             ) from None
         except OSError as error:
             full = error.errno in (errno.ENOSPC, errno.EDQUOT)
             raise DriverError(
                 f"Shardlift cannot store {image.reference} in {self._root}: {error.strerror or error}",
-                remedy="free disk space, then pull again"
+                remedy="free up disk space, then pull again"
                 if full
-                else "correct owner and mode of that folder, then retry",
+                else "correct the owner and permissions of that directory, then try again",
             ) from error
 
     @contextmanager
@@ -216,7 +216,7 @@ class ImageStore:
         if free < size_bytes + _SPARE_BYTES:
             raise DriverError(
                 f"{image.reference} needs {size_bytes} bytes in {self._root}, but only {free} are free",
-                remedy="free disk space, or move SHARDLIFT_HOME to a larger disk",
+                remedy="free up disk space, or move SHARDLIFT_HOME to a larger disk",
             )
 
 
@@ -237,7 +237,8 @@ def _verify(image: Image, file: Path) -> None:
         f"the archive of {image.reference} has the sha256 {found} instead of {image.sha256}, so Shardlift deleted it",
         field="sha256",
         value=found,
-        remedy="pull again; if the digest is still wrong, the source has another file than the catalogue expects",
+        remedy="pull again; if the digest still does not match, the source has a different file than the catalog "
+        "expects",
     )
 
 

@@ -30,8 +30,8 @@ class CommandHook(WithoutStatus):
         for part, word in zip(self._argv, argv, strict=True):
             if word.startswith("-") and not part.startswith("-"):
                 raise HookError(
-                    f"the traffic hook {argv[0]} would take the name {word} for an option",
-                    remedy=f"put a word of your own before the placeholder, such as --node={part}",
+                    f"the traffic hook {argv[0]} would treat the name {word} as an option",
+                    remedy=f"add a prefix to the placeholder, such as --node={part}",
                 )
         try:
             process = await asyncio.create_subprocess_exec(
@@ -47,7 +47,7 @@ class CommandHook(WithoutStatus):
         except OSError as error:
             raise HookError(
                 f"Shardlift cannot run the traffic hook {argv[0]}: {error.strerror or error}",
-                remedy=advise("make it executable for the user that `shardlift serve` runs as, then retry"),
+                remedy=advise("make it executable for the user that runs `shardlift serve`, then try again"),
             ) from None
         tail = bytearray()
         try:
@@ -62,14 +62,14 @@ class CommandHook(WithoutStatus):
         if code is None:
             raise HookError(
                 f"the traffic hook {argv[0]} did not {action} {node.name} within {self._timeout_s:g} s{output}",
-                remedy="find out why it hangs, or give it more time with --timeout, then retry",
+                remedy="find out why it hangs, or increase --timeout, then try again",
             )
         if code:
             raise HookError(
-                f"the traffic hook {argv[0]} did not {action} {node.name} and ended with code {code}{output}",
-                remedy="run it by hand with the same arguments, fix it, then retry",
+                f"the traffic hook {argv[0]} failed to {action} {node.name}: it exited with code {code}{output}",
+                remedy="run it manually with the same arguments, fix it, then try again",
             )
-        return f"{argv[0]} ended with code 0"
+        return f"{argv[0]} exited with code 0"
 
 
 def _usual_umask() -> None:

@@ -66,13 +66,13 @@ class Haproxy:
             for server in () if downtime else servers:
                 if not any(one.serving for one in known if one.backend == server.backend and one != server):
                     raise HookError(
-                        f"{node.name} is the last working server of HAProxy's backend {server.backend}",
-                        remedy=advise("find out why the others are down (`show servers state`), then retry"),
+                        f"{node.name} is the last working server in the HAProxy backend {server.backend}",
+                        remedy=advise("find out why the others are down (`show servers state`), then try again"),
                     )
             for server in servers:
                 await self._set(server, "drain")
             await self._until(servers, lambda server: server.forced)
-            return f"HAProxy drains {_names(servers)}"
+            return f"HAProxy is draining {_names(servers)}"
 
     async def put_back(self, node: Node, pools: tuple[str, ...] | None) -> str:
         servers: list[Server] = []
@@ -86,10 +86,10 @@ class Haproxy:
         except TimeoutError:
             why = f": {_names(servers)} is `ready`, but its health check fails" if servers else ""
             raise HookError(
-                f"HAProxy still sends no clients to {node.name} after {self._timeout_s:g} s{why}",
-                remedy="look for the server's health check in HAProxy's log, then retry",
+                f"HAProxy is still not sending traffic to {node.name} after {self._timeout_s:g} s{why}",
+                remedy="check the server's health check in the HAProxy log, then try again",
             ) from None
-        return f"HAProxy sends clients to {_names(servers)} again"
+        return f"HAProxy is sending traffic to {_names(servers)} again"
 
     async def sessions(self, node: Node) -> int | None:
         async with self._bounded():
@@ -105,9 +105,9 @@ class Haproxy:
             servers = servers or [server for server in here if server.name == node.name]
             if not servers:
                 raise HookError(
-                    f"HAProxy's backend {backend} has no server {node.address}:{node.http_port}, nor one named "
+                    f"the HAProxy backend {backend} has no server at {node.address}:{node.http_port}, and none named "
                     f"{node.name}",
-                    remedy="add the node there, or use --types to name the types of nodes that clients may use",
+                    remedy="add the node to the backend, or use --types to specify the node types that serve clients",
                 )
             found += servers
         return found
@@ -123,7 +123,7 @@ class Haproxy:
         if refusal:
             raise HookError(
                 f"HAProxy did not set {server.path} to {state}: {refusal[:200]}",
-                remedy="give the socket `level admin` in HAProxy's configuration, then retry",
+                remedy="set `level admin` on the socket in the HAProxy configuration, then try again",
             )
 
     async def _until(self, servers: list[Server], good: Callable[[Server], bool]) -> None:
@@ -142,8 +142,10 @@ class Haproxy:
                 reader, writer = await asyncio.open_connection(host.strip("[]"), int(port))
         except OSError as error:
             raise HookError(
-                f"Shardlift cannot reach HAProxy's socket {self._socket}: {error.strerror or type(error).__name__}",
-                remedy="check `stats socket` in HAProxy's configuration, and that Shardlift's user may use it",
+                f"Shardlift cannot connect to the HAProxy socket {self._socket}: "
+                f"{error.strerror or type(error).__name__}",
+                remedy="check `stats socket` in the HAProxy configuration, and that Shardlift's user has permission "
+                "to use it",
             ) from None
         try:
             writer.write(f"{command}\n".encode())
@@ -152,7 +154,7 @@ class Haproxy:
         except OSError as error:
             raise HookError(
                 f"HAProxy closed the connection at {self._socket}: {error.strerror or type(error).__name__}",
-                remedy="check that HAProxy runs, then retry",
+                remedy="check that HAProxy is running, then try again",
             ) from None
         finally:
             writer.close()
@@ -167,8 +169,8 @@ class Haproxy:
                 yield
         except TimeoutError:
             raise HookError(
-                f"HAProxy did not carry out a command at {self._socket} within {self._timeout_s:g} s",
-                remedy="check that HAProxy works, then retry",
+                f"HAProxy did not complete a command at {self._socket} within {self._timeout_s:g} s",
+                remedy="check that HAProxy works, then try again",
             ) from None
 
 
@@ -177,7 +179,7 @@ async def _all_of(reader: asyncio.StreamReader) -> bytes:
     while chunk := await reader.read(65_536):
         answer += chunk
         if len(answer) > _ANSWER_MAX_BYTES:
-            raise HookError(f"HAProxy's answer has more than {_ANSWER_MAX_BYTES >> 20} MiB")
+            raise HookError(f"the HAProxy response is larger than {_ANSWER_MAX_BYTES >> 20} MiB")
     return bytes(answer)
 
 
@@ -187,8 +189,8 @@ def _parsed(answer: str, backend: str) -> list[Server]:
     head, *lines = table.splitlines() or [""]
     if not mark:
         raise HookError(
-            f"HAProxy does not show the servers of {backend}: {answer.strip()[:200]}",
-            remedy="check that HAProxy has a backend of that name",
+            f"HAProxy did not list the servers of {backend}: {answer.strip()[:200]}",
+            remedy="check that HAProxy has a backend with that name",
         )
     rows = [dict(zip(head.split(), line.split(), strict=False)) for line in lines if line.strip()]
     try:
@@ -204,9 +206,7 @@ def _parsed(answer: str, backend: str) -> list[Server]:
             for row in rows
         ]
     except (KeyError, ValueError):
-        raise HookError(
-            f"Shardlift does not understand HAProxy's answer about {backend}", remedy="use HAProxy 2.2 or newer"
-        ) from None
+        raise HookError(f"unexpected HAProxy response for {backend}", remedy="use HAProxy 2.2 or newer") from None
 
 
 def _sessions(answer: str, paths: set[str]) -> int:
@@ -217,9 +217,7 @@ def _sessions(answer: str, paths: set[str]) -> int:
             int(row["scur"] or 0) + int(row["qcur"] or 0) for row in rows if f"{row['pxname']}/{row['svname']}" in paths
         )
     except (KeyError, ValueError, TypeError):
-        raise HookError(
-            "Shardlift does not understand HAProxy's statistics", remedy="use HAProxy 2.2 or newer"
-        ) from None
+        raise HookError("unexpected format of the HAProxy statistics", remedy="use HAProxy 2.2 or newer") from None
 
 
 def _names(servers: list[Server]) -> str:

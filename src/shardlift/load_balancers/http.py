@@ -51,14 +51,14 @@ class HttpHook(WithoutStatus):
                 status = answer.status_code
         except (TimeoutError, httpx.TimeoutException):
             raise HookError(
-                f"{failed}: no answer within {hook.timeout_s:g} s", remedy=f"check that {place} works, then retry"
+                f"{failed}: no response within {hook.timeout_s:g} s", remedy=f"check that {place} works, then try again"
             ) from None
         except (httpx.HTTPError, httpx.InvalidURL, OSError) as error:
             raise HookError(
                 f"{failed}: Shardlift cannot reach it ({type(error).__name__})",
-                remedy=f"check that {place} answers this machine, then retry",
+                remedy=f"check that {place} is reachable from this machine, then try again",
             ) from None
         if not httpx.codes.is_success(status):
-            more = ", but Shardlift follows no redirects" if httpx.codes.is_redirect(status) else ""
-            raise HookError(f"{failed}: it answered {status}{more}", remedy="look into its log, then retry")
-        return f"{hook.target} answered {status}"
+            more = ", but Shardlift does not follow redirects" if httpx.codes.is_redirect(status) else ""
+            raise HookError(f"{failed}: it returned {status}{more}", remedy="check its log, then try again")
+        return f"{hook.target} returned {status}"

@@ -110,9 +110,9 @@ def _doubt(repository: str, snapshot: SnapshotSeen, index: IndexSeen, restore: R
     No engine reports the id that an index has in a snapshot, so we compare times.
     """
     if snapshot.foreign or snapshot.unsafe:
-        return "was taken of another cluster" if snapshot.foreign else "may contain files from a rolled-back upgrade"
+        return "belongs to a different cluster" if snapshot.foreign else "may contain files from a rolled-back upgrade"
     if snapshot.state is SnapshotState.RUNNING:
-        return "still runs"
+        return "is still running"
     if snapshot.started_at is None or snapshot.ended_at is None:
         return "could not be read"
     created = index.settings.get("index.creation_date", "")

@@ -31,7 +31,7 @@ class Version:
         """Reads `2.19.4` (or `2.19.4-rc1`). Raises ValueError on anything else."""
         match = _VERSION.match(text)
         if match is None:
-            raise ValueError(f"not a version: {text!r}, expected major.minor.patch")
+            raise ValueError(f"invalid version {text!r}, expected major.minor.patch")
         return cls(*(int(part) for part in match.groups()))
 
     def __str__(self) -> str:

@@ -114,5 +114,5 @@ class Job:
             return self.waits
         if hop.status is TaskStatus.RUNNING or hop.aborting:
             return None
-        reason = f"hop {len(self.task_ids)} has failed: {hop.fail_message}; remedy: repair the cause, then retry"
+        reason = f"hop {len(self.task_ids)} failed: {hop.fail_message}; remedy: fix the cause, then try again"
         return Wait(WaitKind.HOP_FAILED, reason, {"task_id": self.task_id})

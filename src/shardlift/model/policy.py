@@ -67,7 +67,7 @@ class Window:
         """Read `mon-fri 01:00-05:00 Europe/Berlin`. Without a zone, it is in UTC. Raises WrongValueError."""
         first, *others = cls.all_of(text)
         if others:
-            raise WrongValueError(f"{text!r} is more than one window", "give each by itself")
+            raise WrongValueError(f"{text!r} contains more than one window", "specify each window separately")
         return first
 
     @classmethod
@@ -147,4 +147,4 @@ def here_words(text: str, now: datetime, here: tzinfo | None = None) -> str | No
     begin, end = min(span for span in window.spans(now) if now < span[1])
     if not begin.astimezone(here).utcoffset() and not end.astimezone(here).utcoffset():
         return None
-    return f"{window} is {begin.astimezone(here):%a %H:%M} to {end.astimezone(here):%a %H:%M} here"
+    return f"{window} is {begin.astimezone(here):%a %H:%M} to {end.astimezone(here):%a %H:%M} local time"

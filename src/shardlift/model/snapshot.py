@@ -109,6 +109,6 @@ def parse_period(text: str) -> tuple[int, timezone]:
     """Return the hour and the zone of `HH:00 GMT+HH:MM`. Raises ValueError for any other text."""
     found = _PERIOD.fullmatch(text)
     if found is None:
-        raise ValueError("not a full hour with its zone, such as 02:00 GMT+08:00")
+        raise ValueError("expected a full hour with a time zone, such as 02:00 GMT+08:00")
     offset = timedelta(hours=int(found[3]), minutes=int(found[4]))
     return int(found[1]), timezone(-offset if found[2] == "-" else offset)

@@ -31,16 +31,20 @@ class SubStep(IntEnum):
         "Data migration",
         "Data is migrated from a node to other nodes in the cluster by running the exclude command.",
     )
-    SAFETY_CHECK = 1, "Safety check", "Shardlift checks again what can have changed, right before it could do harm."
+    SAFETY_CHECK = (
+        1,
+        "Safety check",
+        "Shardlift repeats the checks whose result may have changed, just before the node stops.",
+    )
     MASTER_HANDOVER = (
         2,
         "Master handover",
-        "If the node is the elected master, the cluster elects another one before the node stops.",
+        "If the node is the elected master, the cluster elects a different one before the node stops.",
     )
     TRAFFIC_REMOVAL = (
         3,
         "Traffic removal",
-        "The load balancer stops sending clients to the node, and Shardlift waits for open requests.",
+        "The load balancer stops sending traffic to the node, and Shardlift waits for in-flight requests.",
     )
     ALLOCATION_HOLD = 4, "Allocation hold", "Replicas wait for the node instead of being rebuilt on other nodes."
     CONFIGURATION_BACKUP = (
@@ -48,16 +52,16 @@ class SubStep(IntEnum):
         "Configuration backup",
         "Shardlift copies the configuration, keystore, certificates and plugin list off the node.",
     )
-    NODE_SHUTDOWN = 6, "Node shutdown", "Shardlift stops the engine process and waits for its end."
-    NODE_REPLACEMENT = 7, "Node replacement", "The node gets the engine of the target image."
+    NODE_SHUTDOWN = 6, "Node shutdown", "Shardlift stops the engine process and waits for it to exit."
+    NODE_REPLACEMENT = 7, "Node replacement", "Shardlift installs the engine of the target image."
     CONFIGURATION_RESTORATION = (
         8,
         "Configuration restoration",
         "Shardlift restores the configuration, translated to the target version.",
     )
-    PLUGIN_INSTALLATION = 9, "Plugin installation", "The node gets plugins of exactly the target version."
-    NODE_START = 10, "Node start", "The engine starts, and the node keeps its name."
-    CLUSTER_REJOIN = 11, "Cluster rejoin", "The node joins with the target version, and the cluster becomes stable."
+    PLUGIN_INSTALLATION = 9, "Plugin installation", "Shardlift installs the plugins for the exact target version."
+    NODE_START = 10, "Node start", "The engine starts with the same node name."
+    CLUSTER_REJOIN = 11, "Cluster rejoin", "The node joins with the target version, and the cluster stabilizes."
     TASK_STATUS_UPDATE = (
         12,
         "Task status update",

@@ -237,7 +237,7 @@ class Task:
         """Return a sentence for each node that has rejoined without its data, and for each risk to a recovery."""
         rejoins = (row for row in self.steps if row.order == SubStep.CLUSTER_REJOIN)
         emptied = (
-            f"{row.node} rejoined without its data: its node id has changed. Check path.data and its volume."
+            f"{row.node} rejoined without its data: its node ID has changed. Check path.data and its volume."
             for row in rejoins
             if WITHOUT_DATA in row.evidence or WITHOUT_DATA in row.progress
         )
@@ -323,7 +323,7 @@ def partial_account(task: Task, done: Sequence[str], image: Image | None) -> str
     """
     left = [name for name in task.total if name not in done]
     named = f" ({some(done)})" if done else ""
-    before = f", {some(left)} as before" if left else ""
+    before = f", {some(left)} unchanged" if left else ""
     target = task.image_id if image is None else _target_name(task.plan, image)
     return f"{len(done)} of {len(task.total)} nodes {task.kind.done_word.format(image=target)}{named}{before}"
 

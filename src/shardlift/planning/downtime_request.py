@@ -11,17 +11,17 @@ def require_fitting(policy: Policy, strategy: Strategy | None = None, batch_size
     if not policy.downtime:
         return
     if policy.canary:
-        raise _not_with_downtime("canary", "true", "none can go first as a canary")
+        raise _not_with_downtime("canary", "true", "there can be no canary")
     if strategy is not None and strategy.empties:
-        raise _not_with_downtime("strategy", str(strategy), "none is left to take shard copies")
+        raise _not_with_downtime("strategy", str(strategy), "no node is left to receive shard copies")
     if batch_size > 1:
         raise _not_with_downtime("batch_size", batch_size, "there are no batches")
 
 
 def _not_with_downtime(name: str, value: object, because: str) -> UsageError:
     return UsageError(
-        f"with a downtime all nodes stop together, so {because}",
+        f"a full-cluster restart stops all nodes together, so {because}",
         field=name,
         value=value,
-        remedy=f"leave out --{name.replace('_', '-')} or --downtime",
+        remedy=f"omit --{name.replace('_', '-')} or --downtime",
     )

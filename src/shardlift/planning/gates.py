@@ -10,8 +10,10 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 
 from shardlift.model import Finding, Gates, NodeSeen, Observation, Severity
 
-_REMEDY = "find out what loads this node; the gate opens by itself once the value is within its limit"
-_UNKNOWN_REMEDY = "find out why GET _nodes/stats lacks this value; the gate opens by itself once it is within its limit"
+_REMEDY = "find the cause of the load on this node; the gate opens automatically once the value is within its limit"
+_UNKNOWN_REMEDY = (
+    "find out why GET _nodes/stats does not report this value; the gate opens automatically once it is within its limit"
+)
 
 # The value of one node between two readings. None: unknown. Negative: nothing happened that a limit applies to.
 Reading = Callable[[NodeSeen, NodeSeen], float | None]
@@ -41,7 +43,7 @@ def closed_gates(
 def gates_unknown(gates: Gates, why: str) -> tuple[Finding, ...]:
     """Return a finding for every gate, because the cluster did not answer."""
     return tuple(
-        _closed(name, "cluster", "the cluster did not answer", f"unknown: {why}", _UNKNOWN_REMEDY)
+        _closed(name, "cluster", "the cluster did not respond", f"unknown: {why}", _UNKNOWN_REMEDY)
         for name in gates.limits
     )
 
@@ -55,7 +57,7 @@ def _asked(name: str, limit: float, before: NodeSeen | None, now: NodeSeen) -> I
         yield _closed(name, now.name, "the value is unknown", f"unknown, the limit is {limit:g}{unit}", _UNKNOWN_REMEDY)
     elif value > limit:
         yield _closed(
-            name, now.name, "the value is above its limit", f"{value:.4g}{unit}, the limit is {limit:g}{unit}", _REMEDY
+            name, now.name, "the value exceeds its limit", f"{value:.4g}{unit}, the limit is {limit:g}{unit}", _REMEDY
         )
 
 

@@ -59,10 +59,12 @@ def obstacle(cluster: Cluster, canary: str, old: Image, new_version: str, seen: 
 def _newer(others: Collection[NodeSeen], old: Image, new_version: str) -> Obstacle | None:
     release = old.engine is EngineKind.OPENSEARCH, old.version
     if upgraded := [one.name for one in others if one.release > release and str(one.version) == new_version]:
-        return Obstacle(f"{new_version} also runs on {some(upgraded)}, and such a node cannot return", GO_ON)
+        return Obstacle(f"{new_version} is also running on {some(upgraded)}, which cannot be reverted", GO_ON)
     # A new index gets the version of the oldest data node, and no older node can join then.
     if all(one.release > release for one in others if one.holds_data):
-        return Obstacle(f"no other data node is as old as {old.reference}, so the cluster may refuse it", GO_ON)
+        return Obstacle(
+            f"no other data node is as old as {old.reference}, so the cluster may not let the canary rejoin", GO_ON
+        )
     return None
 
 
@@ -75,19 +77,21 @@ def _away(cluster: Cluster, canary: str, others: Collection[NodeSeen]) -> Obstac
     names = masters or [node.name for node in away]
     kind = "master-eligible node" if masters else "node"
     who = f"the {kind} {named(names[0])} is" if len(names) == 1 else f"the {kind}s {some(names)} are"
-    return Obstacle(f"{who} not in the cluster", "start what is missing, until GET _cat/nodes lists all nodes")
+    return Obstacle(
+        f"{who} not in the cluster", "start the missing nodes, and wait until GET _cat/nodes lists them all"
+    )
 
 
 def _needed(canary: str, seen: Surroundings) -> Obstacle | None:
     if held := shard_names({copy.group for copy in seen.shards if copy.node == canary}):
         return Obstacle(
             f"the canary holds {counted(len(held), 'shard copy', 'shard copies')} ({some(held)})",
-            f"if GET _cluster/allocation/explain says that no old node takes them, {GO_ON}",
+            f"if GET _cluster/allocation/explain shows that no old node can hold them, {GO_ON}",
         )
     if seen.health is Health.RED:
         return Obstacle(
-            "the cluster is red, and a missing primary may be on the disk of the canary",
-            "GET _cluster/allocation/explain says why a primary is missing; bring it back",
+            "the cluster is red, and a missing primary may be on the canary's disk",
+            "find out why a primary is missing with GET _cluster/allocation/explain, and recover it",
         )
     return None
 

@@ -29,8 +29,8 @@ class IncompleteError(RefusedError):
 
     def __init__(self, indices: Sequence[str]) -> None:
         super().__init__(
-            f"the snapshot lacks shards of {some([*map(named, indices)])}",
-            remedy="leave them out, as with the indices `*,-NAME`, or restore another snapshot",
+            f"the snapshot is missing shards of {some([*map(named, indices)])}",
+            remedy="exclude them, for example with the index pattern `*,-NAME`, or restore a different snapshot",
         )
         self.indices = indices
 
@@ -171,7 +171,7 @@ def _features_of(
     for feature in sorted(features):
         if renaming.pattern:
             raise UsageError(
-                f"Elasticsearch restores the system indices of {named(feature)} only under their own names",
+                f"Elasticsearch cannot rename the system indices of {named(feature)} during a restore",
                 field="rename",
                 value=renaming.replacement,
                 remedy="restore them without renaming, perhaps into a different cluster",
@@ -207,7 +207,8 @@ def _require_same_streams(detached: Mapping[str, str], streams: Mapping[str, Seq
     for index, stream in detached.items():
         if index > streams[stream][-1] and index.startswith(BACKING):
             raise RefusedError(
-                f"the data stream {named(stream)} was created again after the snapshot, so {named(index)} does not fit",
+                f"the data stream {named(stream)} was recreated after the snapshot, so {named(index)} no longer "
+                "belongs to it",
                 remedy="restore it under a new name, such as `restored-*`; or delete the new data stream first",
             )
 
@@ -236,8 +237,8 @@ def require_readable(snapshot: SnapshotSeen, cluster: str, nodes: Sequence[NodeS
         if version > oldest.version if engine is oldest.engine else not forked:
             taken, runs = release_name(f"{engine}:{version}"), release_name(f"{oldest.engine}:{oldest.version}")
             raise RefusedError(
-                f"{named(snapshot.name)} is a snapshot of {taken}, and {cluster} runs {runs}, which cannot read it",
-                remedy=f"restore it into a cluster of {taken} or newer",
+                f"{named(snapshot.name)} was taken on {taken}, and {cluster} runs {runs}, which cannot read it",
+                remedy=f"restore it into a cluster that runs {taken} or later",
             )
 
 
@@ -251,8 +252,8 @@ def require_room(plan: RestorePlan, cluster: str, nodes: Sequence[NodeSeen], set
         room += max(node.disk_available_bytes - (kept or 0), 0)
     if plan.bytes is not None and plan.bytes - plan.replaced_bytes > room:
         raise RefusedError(
-            f"the primaries need {size(plan.bytes)}, and the disks of {cluster} have room for {size(room)}",
-            remedy="restore fewer indices, or free disk space below the high watermark",
+            f"the primaries need {size(plan.bytes)}, but {cluster} has only {size(room)} of usable disk space",
+            remedy="restore fewer indices, or free up disk space below the high watermark",
         )
 
 
@@ -264,11 +265,14 @@ def _renamed_member(index: str, renaming: Renaming) -> str:
 def _require_valid(names: Collection[str], *, dots: bool = False) -> None:
     for name, count in Counter(names).items():
         if count > 1:
-            problem, remedy = f"{count} indices would get the name {named(name)}", "keep the old name in the new one"
+            problem, remedy = (
+                f"{count} indices would be renamed to {named(name)}",
+                "include the old name in the new one",
+            )
         elif not name or name.startswith(("_", "-", "+") if dots else ("_", "-", "+", ".")):
-            problem, remedy = f"an index cannot have the name {named(name)}", "begin it with a letter or a digit"
+            problem, remedy = f"{named(name)} is not a valid index name", "start it with a letter or a digit"
         elif len(name.encode()) > _NAME_BYTES_MAX:
-            problem, remedy = f"the name {named(name)} is too long", f"use up to {_NAME_BYTES_MAX} bytes"
+            problem, remedy = f"the name {named(name)} is too long", f"use at most {_NAME_BYTES_MAX} bytes"
         else:
             continue
         raise UsageError(problem, field="rename", value=name, remedy=remedy)
@@ -276,9 +280,9 @@ def _require_valid(names: Collection[str], *, dots: bool = False) -> None:
 
 def _require_free(names: Sequence[str], taken: Mapping[str, NameKind]) -> None:
     if found := [name for name in dict.fromkeys(names) if name in taken]:
-        more = f"; also taken: {some([*map(named, found[1:])])}" if found[1:] else ""
+        more = f"; also in use: {some([*map(named, found[1:])])}" if found[1:] else ""
         raise RefusedError(
-            f"by default, a restore overwrites nothing, and {named(found[0])} is {taken[found[0]]}{more}",
-            remedy="restore under new names with --rename 'restored-*'; or choose other indices; or "
+            f"{named(found[0])} is {taken[found[0]]}, and a restore overwrites nothing by default{more}",
+            remedy="restore under new names with --rename 'restored-*'; or choose different indices; or "
             + ("delete it first" if taken[found[0]] is NameKind.ALIAS else "overwrite them with --replace"),
         )

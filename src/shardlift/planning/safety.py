@@ -107,9 +107,9 @@ class Electorate:
         """Why the remaining nodes could not elect a master if these nodes stop now. None: they can."""
         staying = len(self.voters.difference(stopping))
         if staying < self.needed:
-            return f"{self.source}: {self.needed} votes are needed, {staying} would stay"
+            return f"{self.source}: {self.needed} votes are required, but only {staying} would remain"
         if self.electable <= frozenset(stopping):
-            return "the nodes that stay can vote, but none of them can be elected"
+            return "the remaining nodes can vote, but none of them can be elected"
         return None
 
 

@@ -54,7 +54,7 @@ def create_app(service: Service, *, clock: Clock | None = None) -> FastAPI:
     app.version = __version__  # not in `bare_app`: a checkout asks git, and commands do not need it
     app.router.routes.extend(_routes())
     install_docs(app)
-    app.state.pages = Waiting(_PAGES_MAX, "pages of this person")
+    app.state.pages = Waiting(_PAGES_MAX, "pages for this user")
     app.state.is_page, app.state.error_page = page_errors.is_page, page_errors.error_page
     app.add_exception_handler(PageError, _page_error)
     app.state.patience_s = PATIENCE_S

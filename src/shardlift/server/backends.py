@@ -55,8 +55,8 @@ class Backends(Backend):
         """Raises DriverError for a cluster whose nodes run on another machine."""
         if cluster.site and kind_of(cluster.driver).local and cluster.site != home_id(self._given.home):
             raise DriverError(
-                f"the nodes of cluster {cluster.name} run on another machine",
-                remedy="ask the Shardlift server of that machine",
+                f"the nodes of cluster {cluster.name} run on a different machine",
+                remedy="use the Shardlift server on that machine",
             )
         return self._of(cluster.driver)
 

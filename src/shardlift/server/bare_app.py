@@ -45,8 +45,8 @@ To try calls here, press *Authorize* and paste the token that `shardlift credent
 """
 _CSS_PATH = re.compile(r"/v\d(\.\d)?/")
 _TAGS = [
-    {"name": "CSS", "description": "The upgrade family of the CSS API"},
-    {"name": "native", "description": "Shardlift's own API: everything that CSS has no calls for"},
+    {"name": "CSS", "description": "The upgrade operations of the CSS API"},
+    {"name": "native", "description": "Shardlift's own API, for everything that CSS does not cover"},
 ]
 
 _log = structlog.get_logger(__name__)
@@ -128,7 +128,7 @@ async def _http_error(request: Request, error: Exception) -> Response:
     detail = "" if row is NOT_FOUND else str(error.detail)
     if error.status_code in known and _CSS_PATH.match(path := request.scope["path"]):
         row = NO_SUCH_CALL if row is NOT_FOUND else replace(NO_SUCH_CALL, status=row.status)
-        detail = f"You sent {shown(f'{request.method} {path}')}. /docs lists the calls that it has."
+        detail = f"You sent {shown(f'{request.method} {path}')}. See /docs for the supported calls."
     response = _answer(request, ApiError(row, detail))
     response.headers.update(error.headers or {})
     return response

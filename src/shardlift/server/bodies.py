@@ -33,9 +33,9 @@ def json_body(body: bytes) -> dict[str, Any] | None:
         raise ApiError(BAD_PARAMETER, f"The body is not JSON: {reason}.") from None
     if wrong is not None:
         raise UsageError(
-            f"{wrong[0]}: JSON cannot hold {shown(wrong[1])}",
+            f"{wrong[0]}: JSON cannot represent {shown(wrong[1])}",
             field=wrong[0],
-            remedy="send finite numbers and whole Unicode characters",
+            remedy="send finite numbers and valid Unicode characters",
         )
     if value is None:
         return None

@@ -52,7 +52,7 @@ def listen(settings: Settings) -> socket.socket:
             f"cannot listen on {settings.host} port {settings.port}: {error.strerror}",
             field="--port",
             value=settings.port,
-            remedy="choose another port, 0 for any free one",
+            remedy="choose a different port, or 0 for any free port",
         ) from None
     # Connections inherit this. uvloop sets it by itself, but with asyncio's loop each body would wait 40 ms for the
     # client to acknowledge the head.
@@ -231,7 +231,7 @@ class Gate:
                 return
             except OSError as error:
                 # No descriptor is free, in spite of our reserve. Without a pause the loop would do nothing else.
-                self._warn(f"the system refuses new connections: {error.strerror}")
+                self._warn(f"the system is refusing new connections: {error.strerror}")
                 self._make_room(self._sites.values())
                 self._loop.remove_reader(self._listener)
                 self._resume = self._loop.call_later(_PAUSE_S, self._accept_more)

@@ -53,22 +53,22 @@ _START = """SwaggerUIBundle({
 });
 """
 _REASONS = {
-    400: "Invalid request: do not repeat it without a change",
-    401: "Wrong or missing signature or token",
-    403: "Not there, not yours, or not allowed with this key",
+    400: "Invalid request: do not repeat it unchanged",
+    401: "Invalid or missing signature or token",
+    403: "Not found, in a different project, or not permitted for this key",
     404: "Not found",
     409: "Another operation is running on the cluster",
-    412: "Refused by a pre-check; the message names rule, reason, evidence and remedy",
+    412: "Refused by a pre-check; the message includes the rule, reason, evidence and remedy",
     413: "The body is larger than 1 MiB",
-    429: "Too often, or too many at a time; `Retry-After` says when to come back",
-    500: "An error of the server; its log has the request ID",
+    429: "Rate or concurrency limit exceeded; `Retry-After` specifies when to retry",
+    500: "Server error; the server log has the request ID",
 }
 CSS_ERRORS: dict[int | str, dict[str, Any]] = {
     status: {"model": ErrorBody, "description": reason} for status, reason in _REASONS.items()
 }
 NATIVE_ERRORS: dict[int | str, dict[str, Any]] = {
     status: {"model": NativeErrorBody, "description": reason}
-    for status, reason in {**_REASONS, 502: "The cluster or a host did not carry out a request"}.items()
+    for status, reason in {**_REASONS, 502: "A request to the cluster or a host failed"}.items()
 }
 
 

@@ -66,7 +66,7 @@ NO_NODE = Row(404, "CSS.0022", "The instance does not exist or has been deleted.
 UNAUTHENTICATED = Row(401, "APIGW.0301", "Incorrect IAM authentication information.")
 BODY_TOO_LARGE = Row(413, "CSS.0001", "Incorrect parameters.")
 # The gateway of CSS answers this code with 404. Terraform would then forget a resource that exists.
-NO_SUCH_CALL = Row(400, "APIGW.0101", "Shardlift does not have this call.")
+NO_SUCH_CALL = Row(400, "APIGW.0101", "Shardlift does not support this call.")
 WRONG_METHOD = Row(405, "CSS.0001", "Incorrect parameters.")
 
 # Rules for which CSS has its own error codes. All other rules answer CHECK_FAILED. The first rule here that blocks

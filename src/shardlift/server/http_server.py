@@ -59,7 +59,7 @@ class LimitedHttp(HttpToolsProtocol):
         elif head_bytes > HEAD_MAX_BYTES:
             self._refusal = _HEAD_TOO_LARGE
         elif len(self.pipeline) >= _PIPELINE_MAX:
-            self._refusal = f"More than {_PIPELINE_MAX} requests wait on this connection."
+            self._refusal = f"More than {_PIPELINE_MAX} requests are queued on this connection."
         if self._refusal:
             raise ValueError(self._refusal)  # uvicorn answers 400, and closes the connection
         super().on_headers_complete()

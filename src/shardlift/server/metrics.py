@@ -91,12 +91,12 @@ def _gauge(name: str, text: str, *labels: str) -> GaugeMetricFamily:
 def _families(watched: list[tuple[tuple[str, str], Task]], now: datetime) -> Iterator[Metric]:
     build = InfoMetricFamily("shardlift_build", "Version of Shardlift")
     build.add_metric([], {"version": __version__})
-    info = _gauge("shardlift_task_info", "The newest task of each cluster; always 1", "kind", "state")
-    nodes = _gauge("shardlift_task_nodes", "Nodes of the newest task, by their state", "state")
+    info = _gauge("shardlift_task_info", "The latest task of each cluster; always 1", "kind", "state")
+    nodes = _gauge("shardlift_task_nodes", "Nodes in the latest task, by state", "state")
     changed = _gauge("shardlift_task_last_progress_timestamp_seconds", "When a running task last made progress")
-    left = _gauge("shardlift_task_remaining_seconds", "Estimated time until the end of a running task")
+    left = _gauge("shardlift_task_remaining_seconds", "Estimated time remaining for a running task")
     closes = _gauge("shardlift_window_closes_seconds", "Time until the open maintenance window of a task closes")
-    rules = _gauge("shardlift_rule_blocking", "Rules and gates that hold a running task; always 1", "rule")
+    rules = _gauge("shardlift_rule_blocking", "Rules and gates that are blocking a running task; always 1", "rule")
     for named, task in watched:  # by the names of its project and its cluster
         info.add_metric([*named, str(task.kind).lower(), task_state(task)], 1)
         for state, count in _node_counts(task).items():
@@ -133,7 +133,7 @@ def _closes_s(task: Task, now: datetime) -> float:
 
 
 def _kept(names: dict[str, tuple[str, str]], clusters: Iterable[Cluster]) -> Metric:
-    family = _gauge("shardlift_kept_since_timestamp_seconds", "Since when the hosts keep files for a rollback")
+    family = _gauge("shardlift_kept_since_timestamp_seconds", "When the hosts saved their rollback data")
     for one in clusters:
         if one.kept is not None:
             family.add_metric(names[one.id], one.kept.since.timestamp())

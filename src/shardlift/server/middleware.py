@@ -60,7 +60,7 @@ class RequestGuard:
                 if logs_errors:  # without query, headers and body, which may contain secrets
                     _log.exception("request_crashed", method=scope["method"], path=scope["path"])
                 if not late:
-                    detail = f"Look for request id {request_id} in the log."
+                    detail = f"Search the log for request ID {request_id}."
                     await ApiError(SERVER_ERROR, detail).response()(scope, receive, answer)
                 if late or not logs_errors:
                     raise  # after a part of the answer has left, only a closed connection can show the error

@@ -8,7 +8,7 @@ from typing import Annotated
 
 from pydantic import BeforeValidator, Field
 
-from shardlift.model.values import spelled
+from shardlift.model.values import match_keyword
 
 _UUID = re.compile(r"[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}")
 _NAME = re.compile(r"[A-Za-z0-9._:-]{1,128}")
@@ -20,7 +20,7 @@ UPGRADE_TYPES = {"same": "same", "cross": "cross", "cross-engine": "cross-engine
 
 def upgrade_type_named(word: object) -> object:
     """Return the upgrade type that a word means in any spelling, or else the word."""
-    return next((one for name, one in UPGRADE_TYPES.items() if spelled(name) == spelled(word)), word)
+    return UPGRADE_TYPES.get(match_keyword(word, UPGRADE_TYPES), word)
 
 
 def is_uuid(text: str) -> bool:

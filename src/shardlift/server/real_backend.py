@@ -53,7 +53,7 @@ class RealBackend(Backend):
             return self.local
         if self._settings.database_url and kind_of(cluster.driver).sited and cluster.site != self._settings.site:
             raise DriverError(
-                f"this server does not work on cluster {cluster.name}, because its SHARDLIFT_SITE is "
+                f"this server does not manage cluster {cluster.name}, because its SHARDLIFT_SITE is "
                 f"{self._settings.site!r}",
                 remedy=f"run the command on a server whose SHARDLIFT_SITE is {cluster.site!r}",
             )

@@ -146,7 +146,7 @@ async def _ready(server: _Server, service: Service, url: str, readied: Readied) 
         if url.startswith("http:") and not server.is_local():
             _log.warning(
                 "no_tls",
-                reason=f"other machines can reach {url}, and the network between can read tokens and data",
+                reason=f"other machines can reach {url}, and tokens and data are sent unencrypted",
                 remedy="set SHARDLIFT_TLS_CERT_FILE and SHARDLIFT_TLS_KEY_FILE, or listen on 127.0.0.1",
             )
         _announce(service.settings.home, url, server)

@@ -24,8 +24,8 @@ def run_worker(settings: Settings, readied: Callable[[], None]) -> int:
     """Work until SIGINT or SIGTERM, then return 0. Raises UsageError without a database that others share."""
     if not settings.database_url:
         raise UsageError(
-            "a worker needs the PostgreSQL database of its servers, but SHARDLIFT_DATABASE_URL is not set",
-            remedy="set it as for `shardlift serve`; a single server needs no worker",
+            "a worker requires the PostgreSQL database of its servers, but SHARDLIFT_DATABASE_URL is not set",
+            remedy="set it to the same value as for `shardlift serve`; a single server does not need a worker",
         )
     prepare_home(settings.home)
     http_server.run(_work(settings, readied))

@@ -69,6 +69,6 @@ def needs_driver() -> Iterator[None]:
         yield
     except ImportError as error:
         raise UsageError(
-            f"SHARDLIFT_DATABASE_URL is set, but PostgreSQL's driver is missing: {error}",
-            remedy="install Shardlift with the extra `postgresql`; `shardlift docs production` shows how",
+            f"SHARDLIFT_DATABASE_URL is set, but the PostgreSQL driver is missing: {error}",
+            remedy="install Shardlift with the `postgresql` extra; see `shardlift docs production`",
         ) from None

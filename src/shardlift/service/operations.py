@@ -134,7 +134,9 @@ class Operations:
         """Start the work. Raises BusyError while too many operations run."""
         running = sum(not one.ended.is_set() for one in self._known.values())
         if running >= _RUNNING_MAX:
-            raise BusyError(f"{running} operations run on this server", remedy="wait until one of them has ended")
+            raise BusyError(
+                f"{running} operations are already running on this server", remedy="wait for one of them to finish"
+            )
         progress = Progress(Operation(str(uuid.uuid4()), action, subject, self._clock.now()))
         self._known[progress.operation.id] = progress
         act = current_act()
@@ -176,7 +178,7 @@ class Operations:
             f"no operation {job_id!r} on this server",
             field="operation",
             value=job_id,
-            remedy="repeat the request that began it: the server has started anew, or ended the operation long ago",
+            remedy="repeat the request that started it: the server has restarted, or the operation finished long ago",
         )
 
     @needs(Right.RUN_TASKS)
@@ -205,7 +207,9 @@ class Operations:
 
     async def _run(self, progress: Progress, work: Work, act: Act | None) -> None:
         """Do the work, and keep its end. The audit log has the request already, so only a failure is added."""
-        error: ShardliftError | None = ShardliftError("the server stopped before the end", remedy="repeat the request")
+        error: ShardliftError | None = ShardliftError(
+            "the server stopped before the operation finished", remedy="repeat the request"
+        )
         try:
             with nullcontext() if act is None else acting(act):
                 await work(progress)
@@ -218,7 +222,7 @@ class Operations:
             error = failure
         except Exception as failure:  # noqa: BLE001  (the client learns of it, and the log has the traceback)
             _log.exception("operation_failed", action=progress.operation.action, subject=progress.operation.subject)
-            error = ShardliftError(f"unexpected {type(failure).__name__}", remedy="see the log of the server")
+            error = ShardliftError(f"unexpected {type(failure).__name__}", remedy="check the server log")
         finally:
             status = OperationStatus.SUCCESS if error is None else OperationStatus.FAILED
             progress.operation = replace(progress.operation, status=status, error=error, ended_at=self._clock.now())

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 def permit_check(backend: Backend, cluster: Cluster) -> None:
     """Raise NotPermittedError if the caller may only look, and a check of this cluster would log in on its hosts."""
     if not may(Right.RUN_TASKS) and backend.hosts(cluster).inspects:
-        require(Right.RUN_TASKS, f"check {cluster.name}, because that works on its hosts")
+        require(Right.RUN_TASKS, f"check {cluster.name}, because the check accesses its hosts")
 
 
 def permit_policy(policy: Policy) -> None:

@@ -182,10 +182,10 @@ class Service:
         """Make a project with one access key. Only this answer has its secrets."""
         if not name or len(name) > 64 or not name.isprintable() or name == "*":  # noqa: PLR2004  (the column's width)
             raise UsageError(
-                "a project's name has 1 to 64 printable characters, and is not `*`, which means all projects",
+                "a project name must be 1 to 64 printable characters, and cannot be `*`, which means all projects",
                 field="name",
                 value=name,
-                remedy="choose another",
+                remedy="choose a different name",
             )
         return await self.keys.create_project(name)
 
@@ -200,8 +200,8 @@ class Service:
         found = [one for one in projects if ref in {one.id, one.name}]
         if found := found or [one for one in projects if one.id == ref.lower()]:
             return found[0].id
-        remedy = f"{did_you_mean(ref, [one.name for one in projects])}`shardlift project list` shows them"
-        raise NotFoundError(f"no project {ref!r}", field="project", value=ref, remedy=remedy)
+        remedy = f"{did_you_mean(ref, [one.name for one in projects])}`shardlift project list` lists all projects"
+        raise NotFoundError(f"project {ref!r} not found", field="project", value=ref, remedy=remedy)
 
     # images
 
@@ -240,7 +240,7 @@ class Service:
 
                 await asyncio.to_thread(jvm.require, image, self.settings)
                 await self.image_files.pull(image, report)
-            report.stage(f"booting {sum(group.count for group in request.groups)} nodes of {image.reference}")
+            report.stage(f"starting {sum(group.count for group in request.groups)} nodes of {image.reference}")
             report.created((await self.create_cluster(request)).id)
 
         return self.operations.begin("cluster.create", request.name, create)
@@ -278,10 +278,10 @@ class Service:
         note("cluster.forget", project_id=cluster.project_id, cluster_id=cluster.id, subject=cluster.name)
         if kind_of(cluster.driver).created:
             raise UsageError(
-                f"Shardlift itself has created the cluster {cluster.name}",
+                f"the cluster {cluster.name} was created by Shardlift",
                 field="cluster",
                 value=cluster.name,
-                remedy=f"`{command('shardlift cluster delete {}', cluster.name)}` deletes it with its data",
+                remedy=f"run `{command('shardlift cluster delete {}', cluster.name)}` to delete it with its data",
             )
         await require_idle(self.store.database, cluster)
 
@@ -372,6 +372,10 @@ class Service:
         else:
             with self.activities.recording(cluster.id):
                 report = await check_intent(self.backend, self.clock, cluster, image, intent)
+        if report.needs_downtime:
+            policy = replace(request.policy, downtime=True, canary=False)
+            restart = replace(request, policy=policy, strategy=None, batch_size=1, rehearse=False)
+            report = replace(report, with_downtime=await self.check(restart, project_id, snapshot=snapshot))
         return await self.upgrade_paths.after_snapshot(cluster, report) if snapshot else report
 
     @needs(Right.RUN_TASKS)
@@ -386,7 +390,7 @@ class Service:
         plan = required_plan(cluster, image, report, TaskKind.UPGRADING)
         if any(node.spare for node in plan.nodes):
             raise UsageError(
-                "a runbook cannot have spare nodes, which only Shardlift adds",
+                "a runbook cannot use spare nodes, because only Shardlift can add them",
                 field="strategy",
                 value=str(plan.strategy),
                 remedy="choose the strategy in_place or drain",
@@ -527,7 +531,7 @@ class Service:
         except RefusedError as error:
             rows = (await self.audit.list(task.project_id, task_id=task.id)).items if task.aborting else ()
             if by := next((row for row in reversed(rows) if row.action == "abort" and row.outcome == ACCEPTED), None):
-                raise RefusedError(f"{error.message}; {actor(by)} ended it", remedy=error.remedy) from error
+                raise RefusedError(f"{error.message}; {actor(by)} aborted it", remedy=error.remedy) from error
             raise
         return await self.task(task_id)
 
@@ -537,10 +541,11 @@ def _may_delete(cluster: Cluster) -> None:
     note("cluster.delete", project_id=cluster.project_id, cluster_id=cluster.id, subject=cluster.name)
     if not kind_of(cluster.driver).created:
         raise UsageError(
-            f"Shardlift cannot delete {cluster.name}, because it has only adopted this cluster",
+            f"Shardlift cannot delete {cluster.name}, because it is an adopted cluster",
             field="cluster",
             value=cluster.name,
-            remedy=f"`{command('shardlift cluster forget {}', cluster.name)}` forgets it, and leaves it as it is",
+            remedy=f"run `{command('shardlift cluster forget {}', cluster.name)}` to remove it from Shardlift "
+            "without changing it",
         )
 
 
@@ -548,11 +553,10 @@ def _require_ssh(cluster: Cluster, hosts: Hosts) -> None:
     """Raise UsageError unless Shardlift logs in on the hosts of the cluster."""
     if not hosts.inspects:
         raise UsageError(
-            f"Shardlift does not log in on the hosts of {cluster.name}",
+            f"Shardlift has no access to the hosts of {cluster.name}",
             field="cluster",
             value=cluster.name,
             remedy=f"run `{command('shardlift cluster adopt {} URL --ssh USER@', cluster.name)}`"
             if not isinstance(hosts, Provisioner)
-            else f"`{command('shardlift cluster show {}', cluster.name)}` shows the nodes that Shardlift itself has "
-            "created",
+            else f"run `{command('shardlift cluster show {}', cluster.name)}` to see the nodes that Shardlift created",
         )

@@ -54,4 +54,6 @@ class SimBackend(Backend):
         for image in self._images:
             if ref in {image.id, image.reference, image.display_name}:
                 return image
-        raise NotFoundError(f"no image {ref!r}", field="image", value=ref, remedy="`shardlift image list` shows them")
+        raise NotFoundError(
+            f"image {ref!r} not found", field="image", value=ref, remedy="`shardlift image list` lists all images"
+        )

@@ -286,7 +286,7 @@ class SimDriver(Machines, Provisioner, Keeper):
         world.advance()
         simulated = world.nodes[node.name]
         if not simulated.reachable:
-            raise HostUnreachableError(f"the host of {node.name} does not answer", remedy="start that host")
+            raise HostUnreachableError(f"the host of {node.name} is not responding", remedy="start that host")
         return simulated
 
     def _stopped(self, node: Node) -> SimNode:

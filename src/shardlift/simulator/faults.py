@@ -29,7 +29,7 @@ def add(cluster: SimulatedCluster, fault: Fault) -> None:
                 f"the cluster has no node {fault.node!r}",
                 field="node",
                 value=fault.node,
-                remedy="name one of its nodes",
+                remedy="specify one of its nodes",
             )
         _begin(cluster, fault)
         cluster.faults[fault.id] = fault
@@ -47,7 +47,10 @@ def clear(cluster: SimulatedCluster, fault_id: str | None) -> tuple[Fault, ...]:
         cluster.world.advance()
         if fault_id is not None and fault_id not in cluster.faults:
             raise NotFoundError(
-                f"no fault {fault_id!r}", field="fault", value=fault_id, remedy="`shardlift fault list` shows them"
+                f"fault {fault_id!r} not found",
+                field="fault",
+                value=fault_id,
+                remedy="`shardlift fault list` lists all faults",
             )
         ended = [fault for fault in cluster.faults.values() if fault_id in {None, fault.id}]
         for fault in ended:
@@ -67,9 +70,10 @@ def fail_step(cluster: SimulatedCluster, node: str, order: int) -> None:
     more = "each time" if left is None else f"{left} more times"
     raise DriverError(
         fault.message or f"fault {fault.id} failed this sub-step",
-        remedy="retry the task: this fault is over"
+        remedy="retry the task: this fault has expired"
         if left == 0
-        else f"run `{command('shardlift fault clear CLUSTER {}', fault.id)}`, then retry; otherwise it fails {more}",
+        else f"run `{command('shardlift fault clear CLUSTER {}', fault.id)}`, then try again; otherwise it "
+        f"fails {more}",
     )
 
 
@@ -119,12 +123,12 @@ def _begin(cluster: SimulatedCluster, fault: Fault) -> None:
             node.starts = False
         case FaultKind.DIES if node is not None:
             if node.pid is None:
-                raise UsageError(f"{name} is not running", field="node", value=name, remedy="choose a node that runs")
+                raise UsageError(f"{name} is not running", field="node", value=name, remedy="choose a running node")
             world.kill_node(name)
         case FaultKind.HANGS if node is not None:
             if node.pid is None or not node.up:
                 raise UsageError(
-                    f"{name} is not in the cluster", field="node", value=name, remedy="choose a node that runs"
+                    f"{name} is not in the cluster", field="node", value=name, remedy="choose a running node"
                 )
             world.hang_node(name)
         case FaultKind.DISK_FULL:

@@ -148,7 +148,7 @@ class AuditStore:
         count -= chains.undigested
         if last:
             lost = min(mark.record_id for mark in last.values())
-            return Verified(count, newest, f"someone has removed record {lost}", lost, chains.undigested)
+            return Verified(count, newest, f"record {lost} has been removed", lost, chains.undigested)
         return Verified(count, newest, undigested=chains.undigested)
 
     async def prune(self, records_max: int, before: datetime) -> None:

@@ -63,10 +63,10 @@ class Chains:
             self.undigested += 1
             return ""
         if digest_of(record) != record["digest"]:
-            return f"someone has changed or inserted record {record['id']}: its digest does not fit its content"
+            return f"record {record['id']} was modified or inserted: its digest does not match its content"
         before = self._newest.setdefault(chain_of(record), record["previous"])
         if before != record["previous"]:
-            return f"someone has changed, removed or inserted a record before record {record['id']}"
+            return f"a record before record {record['id']} was modified, removed or inserted"
         self._newest[chain_of(record)] = record["digest"]
         return ""
 
@@ -82,7 +82,7 @@ def verify_lines(lines: Iterable[str]) -> Verified:
         if number in seen and seen[number] == record["digest"] and record["digest"] in ("", digest_of(record)):
             continue
         if newest is not None and number != newest + 1:
-            problem = f"record {number} follows record {newest}: records are missing, or not in their order"
+            problem = f"record {number} follows record {newest}: records are missing or out of order"
         else:
             problem = chains.problem(record)
         if problem:

@@ -96,7 +96,7 @@ def _earlier_wait(text: str) -> Wait | None:
         return paused(found[1])
     if found and text.startswith("paused by its gates, "):
         closed = text.removeprefix("paused by its gates, ").partition(": put right")[0]
-        reason = f"an operator to reduce the load and resume it; its gates were {closed}"
+        reason = f"an operator to reduce the load and resume the task; its gates were {closed}"
         return Wait(WaitKind.PAUSE, reason, {"task_id": found[1]})
     return Wait.from_progress({"waiting_for": text})
 

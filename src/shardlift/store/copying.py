@@ -70,7 +70,8 @@ def _require_newest(connection: Connection) -> None:
     version = connection.scalar(text("SELECT version_num FROM alembic_version"))
     if version != schema.newest():
         raise StoreError(
-            f"a newer version of Shardlift uses this database: its schema is {version}, and not {schema.newest()}",
+            f"this database belongs to a newer version of Shardlift: its schema is {version} instead of "
+            f"{schema.newest()}",
             remedy="repeat the command with the newest version that you have installed",
         )
 
@@ -118,7 +119,7 @@ def hold_work(connection: Connection, now: datetime) -> tuple[str, ...]:
     running = task.c.status == str(TaskStatus.RUNNING)
     ids = tuple(connection.execute(select(task.c.id).where(running).order_by(task.c.sequence)).scalars())
     for task_id in ids:
-        reason = "an operator to compare it with the cluster, because it comes from a backup"
+        reason = "an operator to check it against the cluster, because it was restored from a backup"
         waits = wait_to_text(Wait(WaitKind.PAUSE, reason, {"task_id": task_id}))
         held = {"paused": True, "at_rest": True, "aborting": False, "hold_until": None, "waiting_for": waits}
         connection.execute(update(task).where(task.c.id == task_id).values(**held, revision=task.c.revision + 1))

@@ -70,10 +70,10 @@ class Encryption:
                     field="SHARDLIFT_MASTER_KEY_FILE",
                     value=str(self.path),
                     remedy="restore the file from your copy, or set SHARDLIFT_MASTER_KEY_FILE to it; if it is lost, "
-                    "see `shardlift docs production#a-lost-master-key`",
+                    "see `shardlift docs production#lost-master-key`",
                 )
             if not self.path.parent.is_dir():
-                raise self._unwritable("its folder does not exist")
+                raise self._unwritable("its directory does not exist")
             with self.lock():
                 if not self.path.exists():
                     self._write([AESGCM.generate_key(bit_length=_KEY_BYTES * 8)])
@@ -81,10 +81,11 @@ class Encryption:
         missing = sorted(needed - self._keys.keys())
         if missing:
             raise EncryptionError(
-                f"{self.path} does not have the master key {missing[0]}, with which the database encrypts secrets",
+                f"{self.path} does not contain the master key {missing[0]}, which encrypts the secrets in the database",
                 field="SHARDLIFT_MASTER_KEY_FILE",
                 value=str(self.path),
-                remedy="use the file that belongs to this home; always copy a home together with its master key",
+                remedy="use the file that belongs to this state directory; always copy a state directory together "
+                "with its master key",
             )
         return self._first
 
@@ -110,15 +111,16 @@ class Encryption:
         key = self._keys.get(key_id)
         if key is None:
             raise EncryptionError(
-                f"{self.path} does not have the master key {key_id}", remedy="use the file that belongs to this home"
+                f"{self.path} does not contain the master key {key_id}",
+                remedy="use the file that belongs to this state directory",
             )
         try:
             raw = base64.b64decode(encrypted.rpartition(".")[2], validate=True)
             return key.decrypt(raw[:_NONCE_BYTES], raw[_NONCE_BYTES:], row.encode()).decode()
         except (InvalidTag, binascii.Error, ValueError):
             raise EncryptionError(
-                f"someone has changed the secret of {row} in the database: its master key does not decrypt it",
-                remedy="revoke that key and create another one",
+                f"the secret of {row} was modified in the database: its master key cannot decrypt it",
+                remedy="revoke that key and create a new one",
             ) from None
 
     def begin_rotation(self) -> tuple[str, str]:
@@ -147,7 +149,7 @@ class Encryption:
         except Timeout:
             raise BusyError(
                 f"another process is changing the master key {self.path}",
-                remedy="wait until that has ended, then retry",
+                remedy="wait for it to finish, then try again",
             ) from None
         except OSError as error:
             raise self._unwritable(error.strerror or str(error)) from None
@@ -170,7 +172,7 @@ class Encryption:
                 f"other users can read or change the master key {self.path}",
                 field="SHARDLIFT_MASTER_KEY_FILE",
                 value=str(self.path),
-                remedy=f"run `{command('chmod 600 {}', self.path)}`; if someone may have read it, also "
+                remedy=f"run `{command('chmod 600 {}', self.path)}`; if it may have been exposed, also run "
                 "`shardlift masterkey rotate`",
             )
         keys = self._read()
@@ -188,7 +190,7 @@ class Encryption:
         lines = [line.strip() for line in text.splitlines()]
         lines = [line for line in lines if line and not line.startswith("#")]
         if not 0 < len(lines) <= _KEYS_MAX or not all(_LINE.fullmatch(line) for line in lines):
-            raise self._unusable("each of its lines must have 32 bytes in base64")
+            raise self._unusable("each line must contain 32 bytes in base64")
         return [base64.b64decode(line) for line in lines]
 
     def _write(self, keys: list[bytes]) -> None:
@@ -203,7 +205,7 @@ class Encryption:
             f"Shardlift cannot write the master key {self.path}: {why}",
             field="SHARDLIFT_MASTER_KEY_FILE",
             value=str(self.path),
-            remedy="set SHARDLIFT_MASTER_KEY_FILE to a file in a folder that you can write to",
+            remedy="set SHARDLIFT_MASTER_KEY_FILE to a file in a writable directory",
         )
 
     def _unusable(self, why: str) -> EncryptionError:
@@ -211,7 +213,7 @@ class Encryption:
             f"Shardlift cannot use the master key {self.path}: {why}",
             field="SHARDLIFT_MASTER_KEY_FILE",
             value=str(self.path),
-            remedy="restore the file from your copy; `shardlift docs production#a-lost-master-key` has more",
+            remedy="restore the file from your copy; see `shardlift docs production#lost-master-key`",
         )
 
 

@@ -13,7 +13,9 @@ from shardlift.store.tables import job
 
 
 def gave_way() -> BusyError:
-    return BusyError("the comparison has given way to other work on the cluster", remedy="begin it again afterwards")
+    return BusyError(
+        "the comparison was stopped to allow other work on the cluster", remedy="start it again afterwards"
+    )
 
 
 async def give_way(database: Database, cluster_id: str, at: datetime) -> bool:

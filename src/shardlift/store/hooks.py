@@ -44,14 +44,14 @@ class HookStore:
         async with self._database.write() as connection:
             name = await connection.scalar(select(cluster.c.name).where(cluster.c.id == cluster_id))
             if name is None:
-                raise NotFoundError(f"there is no cluster {cluster_id!r}", field="cluster", value=cluster_id)
+                raise NotFoundError(f"cluster {cluster_id!r} not found", field="cluster", value=cluster_id)
             running = select(task.c.id).where(task.c.cluster_id == cluster_id, task.c.status == "RUNNING")
             if await connection.scalar(running) is not None:
                 raise BusyError(
-                    f"Shardlift cannot change the traffic hook of cluster {name} while a task runs on it",
+                    f"the traffic hook of cluster {name} cannot be changed while a task is running",
                     field="cluster",
                     value=cluster_id,
-                    remedy=f"`{command('shardlift task list {}', name)}` shows it; wait for it, or abort it",
+                    remedy=f"wait for the task or abort it; `{command('shardlift task list {}', name)}` shows it",
                 )
             values: dict[str, Any] = {"traffic_hook": null(), "traffic_hook_sealed": None}
             if hook is not None:
@@ -90,7 +90,7 @@ def access_of(encryption: Encryption, found: Cluster) -> Access:
     """Return the login of an adopted cluster."""
     if found.access is None:
         again = advise_adoption(found)
-        raise EngineError(f"Shardlift has no login for {found.name}", remedy=f"run `{again}`")
+        raise EngineError(f"Shardlift has no credentials for {found.name}", remedy=f"run `{again}`")
     return from_json(Access, encryption.open(found.access, access_row(found.id)))
 
 

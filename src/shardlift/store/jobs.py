@@ -176,23 +176,23 @@ def occupied(kind: JobKind, cluster_id: str, name: str) -> BusyError:
     """Return the error for a cluster that has a job of this kind already."""
     if kind is JobKind.COMPARE:
         return BusyError(
-            f"another comparison runs on cluster {name}",
+            f"another comparison is running on cluster {name}",
             field="cluster",
             value=cluster_id,
-            remedy="wait for its end; to stop it, use the page, or repeat its command and press Ctrl-C",
+            remedy="wait for it to finish; to stop it, use the web UI, or repeat its command and press Ctrl-C",
         )
     if kind is JobKind.REINDEX:
         return BusyError(
-            f"Shardlift rebuilds other indices of cluster {name} already",
+            f"Shardlift is already rebuilding other indices of cluster {name}",
             field="cluster",
             value=cluster_id,
-            remedy="wait for its end; without a server, the command that began it continues it",
+            remedy="wait for it to finish; without a server, repeat the command that started it to continue",
         )
     return BusyError(
-        f"cluster {name} is on an upgrade path already",
+        f"cluster {name} already has a running upgrade path",
         field="cluster",
         value=cluster_id,
-        remedy=f"`{command('shardlift route show {}', name)}` shows it; wait for its end, or abort it",
+        remedy=f"wait for it to finish, or abort it; `{command('shardlift route show {}', name)}` shows it",
     )
 
 

@@ -257,7 +257,7 @@ class Journal:
         async with self._database.read() as connection:
             row = (await connection.execute(_CONTROL, {"of_task": task_id})).one_or_none()
             if row is None:
-                raise FencedError(f"someone has deleted the task {task_id} and its cluster")
+                raise FencedError(f"the task {task_id} and its cluster were deleted")
             rejected = row.rejected and not row.aborting  # an abort overtakes it
             return Control(row.aborting, row.paused, row.approved, policy_from(row.policy), rejected)
 

@@ -138,14 +138,14 @@ class KeyStore:
             owner = await connection.scalar(select(project.c.name).where(project.c.id == project_id))
             if owner is None:
                 raise NotFoundError(
-                    f"there is no project {project_id!r}",
+                    f"project {project_id!r} not found",
                     field="project",
                     value=project_id,
-                    remedy="`shardlift project list` shows all projects",
+                    remedy="`shardlift project list` lists all projects",
                 )
             if await _count(connection, access_key, project_id) >= _PROJECT_KEYS_MAX:
                 raise UsageError(
-                    f"a project has at most {_PROJECT_KEYS_MAX} keys",
+                    f"a project can have at most {_PROJECT_KEYS_MAX} keys",
                     field="project",
                     value=owner,
                     remedy="revoke an unused one; `shardlift key list` shows when each key was last used",
@@ -226,7 +226,7 @@ class KeyStore:
             row = _key_row(await _one(connection, ak, project_id))
             if not last and await _count(connection, access_key, row.project_id) == 1:
                 raise UsageError(
-                    f"{ak} is the last key of project {row.project}, and without a key nobody can use its API",
+                    f"{ak} is the last key of project {row.project}, and its API cannot be used without a key",
                     field="ak",
                     value=ak,
                     remedy="create another key first, or use --last",
@@ -308,11 +308,11 @@ class KeyStore:
                     f"the project already has an agency {name!r}",
                     field="name",
                     value=name,
-                    remedy="delete it first, or choose another name",
+                    remedy="delete it first, or choose a different name",
                 )
             if await _count(connection, agency, project_id) >= _PROJECT_AGENCIES_MAX:
                 raise UsageError(
-                    f"a project has at most {_PROJECT_AGENCIES_MAX} agencies",
+                    f"a project can have at most {_PROJECT_AGENCIES_MAX} agencies",
                     field="name",
                     value=name,
                     remedy="delete one that you no longer need",
@@ -334,10 +334,10 @@ class KeyStore:
             )
             if done.rowcount != 1:
                 raise NotFoundError(
-                    f"there is no agency {name!r}",
+                    f"agency {name!r} not found",
                     field="name",
                     value=name,
-                    remedy="`shardlift agency list` shows all agencies",
+                    remedy="`shardlift agency list` lists all agencies",
                 )
 
 
@@ -367,9 +367,7 @@ async def _one(connection: AsyncConnection, ak: str, project_id: str | None) -> 
         query = query.where(access_key.c.project_id == project_id)
     row = (await connection.execute(query)).one_or_none()
     if row is None:
-        raise NotFoundError(
-            f"there is no key {ak!r}", field="ak", value=ak, remedy="`shardlift key list` shows all keys"
-        )
+        raise NotFoundError(f"key {ak!r} not found", field="ak", value=ak, remedy="`shardlift key list` lists all keys")
     return row
 
 

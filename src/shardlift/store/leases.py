@@ -102,12 +102,12 @@ class Lease:
 
     def error(self) -> FencedError:
         """Return why the work has stopped."""
-        lost = f"this process has lost the lease on cluster {self.cluster_id}"
+        lost = f"this process lost the lease on cluster {self.cluster_id}"
         if self.taken:
             remedy = "wait until that process has finished, then try again"
-            return FencedError(f"{lost}: another process has taken it", remedy=remedy)
-        remedy = "try again; if this machine or the database stays slow, raise SHARDLIFT_CLUSTER_LEASE_S"
-        return LateRenewalError(f"{lost}: the database has not confirmed it in time", remedy=remedy)
+            return FencedError(f"{lost}: another process took it over", remedy=remedy)
+        remedy = "try again; if this machine or the database is still slow, increase SHARDLIFT_CLUSTER_LEASE_S"
+        return LateRenewalError(f"{lost}: the database did not confirm it in time", remedy=remedy)
 
 
 Held = Callable[[str], AbstractAsyncContextManager[Lease]]
@@ -129,7 +129,7 @@ async def despite_late_renewals(work: Callable[[], Awaitable[_T]]) -> _T:
             stalled_s = min(stalled_s, now_s) if isinstance(error, StalledError) else stalled_s
             if late > _LATE_MAX or now_s - stalled_s > STALL_S:
                 raise
-            _log.warning("the request begins again", error=error.message)
+            _log.warning("restarting the request", error=error.message)
 
 
 class Leases:
@@ -279,7 +279,7 @@ class Leases:
         lease = await self.wait_for(cluster_id)
         if lease is None:
             raise BusyError(
-                "another process works on this cluster",
+                "another process is working on this cluster",
                 field="cluster",
                 value=cluster_id,
                 remedy="wait until it has finished, then try again",

@@ -81,7 +81,7 @@ def parameters(url: str) -> str:
         given = conninfo_to_dict(url)
     except psycopg.ProgrammingError:
         raise UsageError(
-            "the value of SHARDLIFT_DATABASE_URL is not the URL of a PostgreSQL database",
+            "SHARDLIFT_DATABASE_URL is not a PostgreSQL URL",
             remedy="write it as postgresql://USER:PASSWORD@HOST:5432/DATABASE",
         ) from None
     return make_conninfo("", **{**_CONNECTION, **given})  # type: ignore[arg-type]  # libpq's own
@@ -115,7 +115,8 @@ def require_sessions(one: psycopg.Connection[Any], other: psycopg.Connection[Any
     sessions = [connection.execute("SELECT pg_backend_pid()").fetchone() for connection in (one, other, one)]
     if sessions[0] != sessions[2] or sessions[0] == sessions[1]:
         raise UsageError(
-            "the pooler before PostgreSQL gives each transaction another session, but Shardlift needs its own",
+            "the connection pooler in front of PostgreSQL uses transaction pooling, but Shardlift requires session "
+            "pooling",
             field="SHARDLIFT_DATABASE_URL",
             remedy="set pool_mode = session for this database in PgBouncer, or connect to PostgreSQL directly",
         )
@@ -196,7 +197,7 @@ class PostgresqlDatabase(Database):
                             self._mark += 1
                             await self._wake()
             except psycopg.Error as error:
-                _log.warning("the database is away", error=_sentence(error))
+                _log.warning("the database is unreachable", error=_sentence(error))
             finally:
                 self._hears = False
             await asyncio.sleep(_AGAIN_S)
@@ -257,14 +258,17 @@ async def _until_lost(connection: psycopg.AsyncConnection[Any]) -> AsyncIterator
     except asyncio.CancelledError:
         if not pinging.done() or body.uncancel():  # somebody else has ended the body, too
             raise
-        raise StoreError("the connection to the database has ended", remedy=_REMEDY) from None
+        raise StoreError("the database connection was closed", remedy=_REMEDY) from None
     finally:
         pinging.cancel()
         with suppress(asyncio.CancelledError):
             await pinging
 
 
-_REMEDY = "check that PostgreSQL runs and that SHARDLIFT_DATABASE_URL is right; Shardlift then continues by itself"
+_REMEDY = (
+    "check that PostgreSQL is running and that SHARDLIFT_DATABASE_URL is correct; Shardlift then continues "
+    "automatically"
+)
 
 
 class _StoreErrors:
@@ -277,17 +281,18 @@ class _StoreErrors:
         cause = error.orig if isinstance(error, DBAPIError) else error
         if isinstance(cause, (psycopg.DataError, UnicodeEncodeError)):
             raise UsageError(
-                f"the database refuses a value: {_sentence(cause)}", remedy="use shorter text of printable characters"
+                f"the database rejected a value: {_sentence(cause)}",
+                remedy="use shorter text with only printable characters",
             ) from None
         # Callers handle all other errors, such as a violated constraint.
         if isinstance(cause, TimeoutError):
-            raise StalledError("the database did not answer in time", remedy=_REMEDY) from error
+            raise StalledError("the database timed out", remedy=_REMEDY) from error
         if isinstance(cause, psycopg.errors.LockNotAvailable):
-            raise StalledError(f"the database reports an error: {_sentence(cause)}", remedy=_REMEDY) from error
+            raise StalledError(f"database error: {_sentence(cause)}", remedy=_REMEDY) from error
         if isinstance(
             cause, (psycopg.OperationalError, psycopg.InterfaceError, psycopg.InternalError, PoolTimeoutError)
         ):
-            raise StoreError(f"the database reports an error: {_sentence(cause)}", remedy=_REMEDY) from error
+            raise StoreError(f"database error: {_sentence(cause)}", remedy=_REMEDY) from error
 
 
 def _sentence(error: Exception) -> str:
@@ -321,10 +326,10 @@ def new_database(url: str) -> Iterator[Connection]:
             # A new database has the first rows of `audit_chain`.
             if table is not audit_chain and connection.execute(select(table).limit(1)).first() is not None:
                 raise UsageError(
-                    f"the database in PostgreSQL is not empty: its table {table.name} has rows",
+                    f"the PostgreSQL database is not empty: its table {table.name} has rows",
                     field="SHARDLIFT_DATABASE_URL",
                     value=conninfo_to_dict(url).get("dbname"),
-                    remedy="name a new database, which `createdb` makes",
+                    remedy="create a new database with `createdb`, and use that",
                 )
         yield connection
         for table in metadata.sorted_tables:
@@ -352,8 +357,8 @@ def _require_alone(connection: Connection) -> None:
         connection.exec_driver_sql("SELECT pg_stat_clear_snapshot(), pg_sleep(0.1)")
         others = connection.exec_driver_sql(_OTHERS).scalars().all()
     raise BusyError(
-        f"other processes of Shardlift use the database in PostgreSQL, from these addresses: {', '.join(others)}",
-        remedy="stop each `shardlift serve` and `shardlift worker` of this database, then repeat the command",
+        f"other Shardlift processes are using the PostgreSQL database, from these addresses: {', '.join(others)}",
+        remedy="stop every `shardlift serve` and `shardlift worker` that uses this database, then repeat the command",
     )
 
 
@@ -363,7 +368,7 @@ def _require_in_use(connection: psycopg.Connection[Any]) -> None:
         return
     row = connection.execute("SELECT home FROM copied_to_sqlite").fetchone()
     raise UsageError(
-        f"Shardlift no longer uses this database in PostgreSQL: its content is now in {row[0] if row else 'SQLite'}",
+        f"Shardlift no longer uses this PostgreSQL database: its content was moved to {row[0] if row else 'SQLite'}",
         field="SHARDLIFT_DATABASE_URL",
         value=connection.info.dbname,
         remedy="unset SHARDLIFT_DATABASE_URL; or, to return to this old state, DROP TABLE copied_to_sqlite",
@@ -386,8 +391,8 @@ def migrate(url: str) -> None:
             lock.execute(f"SELECT pg_advisory_lock({_LOCKS}, {_MIGRATING})")
         except psycopg.errors.LockNotAvailable:
             raise BusyError(
-                f"another process has been changing the schema of the database for {_MIGRATION_TIMEOUT_S} s",
-                remedy="wait for it to end",
+                f"another process has been migrating the database schema for {_MIGRATION_TIMEOUT_S} s",
+                remedy="wait for it to finish",
             ) from None
         if _version(lock) < schema.newest():
             opened = partial(_synchronous, url, lock_timeout_s=_TABLE_TIMEOUT_S)

@@ -37,10 +37,10 @@ async def task_id_of(database: Database, ref: str, project_id: str | None, *, un
         if len(meanings) > 1:
             ids = ", ".join(one.id for one in clusters)
             raise UsageError(
-                f"several projects have a cluster {ref!r}",
+                f"several projects have a cluster named {ref!r}",
                 field="task",
                 value=ref,
-                remedy=f"give the id of the task, or that of the cluster: {ids}",
+                remedy=f"specify the task ID, or the cluster ID: {ids}",
             )
         if _START.fullmatch(start):
             begun = select(cluster.c.name, task.c.id).join_from(task, cluster).where(task.c.id.startswith(start))
@@ -49,15 +49,17 @@ async def task_id_of(database: Database, ref: str, project_id: str | None, *, un
     found = {task_id: name for name, task_id in meanings if task_id is not None}
     if len(found) > 1:
         both = " or ".join(f"{task_id} of {named(name)}" for task_id, name in found.items())
-        raise UsageError(f"{ref!r} can mean the task {both}", field="task", value=ref, remedy="give more of the id")
+        raise UsageError(
+            f"{ref!r} could mean the task {both}", field="task", value=ref, remedy="specify more characters of the ID"
+        )
     if found:
         return next(iter(found))
     if clusters:
         name = clusters[0].name
-        remedy = f"`{command('shardlift status {}', name)}` shows how it stands"
-        raise NotFoundError(f"cluster {named(name)} has no task yet", field="task", value=ref, remedy=remedy)
-    remedy = await suggestion(database, ref, project_id) or "`shardlift task list CLUSTER` shows the tasks of a cluster"
-    raise NotFoundError(f"there is no task or cluster {ref!r}", field="task", value=ref, remedy=remedy)
+        remedy = f"`{command('shardlift status {}', name)}` shows its status"
+        raise NotFoundError(f"cluster {named(name)} has no tasks yet", field="task", value=ref, remedy=remedy)
+    remedy = await suggestion(database, ref, project_id) or "`shardlift task list CLUSTER` lists a cluster's tasks"
+    raise NotFoundError(f"task or cluster {ref!r} not found", field="task", value=ref, remedy=remedy)
 
 
 async def suggestion(database: Database, ref: str, project_id: str | None) -> str:

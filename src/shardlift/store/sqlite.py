@@ -34,14 +34,17 @@ _FREE_PAGES_MIN = 256  # 1 MiB
 _WRITE = "shardlift_write"
 # Remedies by words of SQLite's error messages. The first match counts.
 _REMEDIES = (
-    (("full", "disk I/O"), "free space on the disk of SHARDLIFT_HOME; Shardlift then continues by itself"),
-    (("locking protocol",), "set SHARDLIFT_HOME to a folder on a local disk: this file system has no file locks"),
-    (("locked",), "end the other program that writes to the database"),
-    (("readonly",), "make shardlift.db and its folder SHARDLIFT_HOME writable for the user that runs Shardlift"),
-    (("unable to open",), "check owner and mode of shardlift.db in SHARDLIFT_HOME, and of that folder"),
+    (("full", "disk I/O"), "free up space on the disk of SHARDLIFT_HOME; Shardlift then continues automatically"),
+    (
+        ("locking protocol",),
+        "set SHARDLIFT_HOME to a directory on a local disk: this file system does not support file locks",
+    ),
+    (("locked",), "stop the other program that is writing to the database"),
+    (("readonly",), "make shardlift.db and its directory SHARDLIFT_HOME writable for the user that runs Shardlift"),
+    (("unable to open",), "check the owner and permissions of SHARDLIFT_HOME and of shardlift.db in it"),
     (
         ("malformed", "not a database"),
-        "the file is damaged: stop Shardlift and restore your backup, or try `sqlite3 shardlift.db .recover`",
+        "the file is corrupt: stop Shardlift and restore your backup, or try `sqlite3 shardlift.db .recover`",
     ),
 )
 
@@ -149,19 +152,19 @@ class _StoreErrors:
         if isinstance(error, UnicodeEncodeError):  # SQLite's driver raises this one unchanged
             raise UsageError(
                 f"{error.object!r} is not valid Unicode text",
-                remedy="use UTF-8 characters; `locale` shows what the terminal sends",
+                remedy="use UTF-8 characters; `locale` shows your terminal's encoding",
             ) from None
         cause = error.orig if isinstance(error, DatabaseError) else error
         # Callers handle all other errors, such as a violated constraint.
         if type(cause) in (sqlite3.OperationalError, sqlite3.DatabaseError):
-            raise StoreError(f"the database reports an error: {cause}", remedy=_remedy(str(cause))) from error
+            raise StoreError(f"database error: {cause}", remedy=_remedy(str(cause))) from error
 
 
 def _remedy(refusal: str) -> str:
     for words, remedy in _REMEDIES:
         if any(word in refusal for word in words):
             return remedy
-    return "see the log of `shardlift serve`"
+    return "check the log of `shardlift serve`"
 
 
 def _on_connect(connection: Any, _record: object) -> None:
@@ -203,7 +206,7 @@ def _purge(path: Path) -> None:
         connection.execute("PRAGMA wal_checkpoint(TRUNCATE)")
     except sqlite3.OperationalError as error:
         raise StoreError(
-            f"Shardlift cannot rewrite the database: {error}", remedy="stop other programs that use it, then retry"
+            f"Shardlift cannot rewrite the database: {error}", remedy="stop other programs that use it, then try again"
         ) from None
     finally:
         connection.close()
@@ -240,10 +243,10 @@ def new_database(path: Path) -> Iterator[Connection]:
     """Make the database at `path` in one transaction, completely or not at all. Raises UsageError if there is one."""
     if not is_empty(path):
         raise UsageError(
-            f"this home has a database: {path}",
+            f"this state directory already has a database: {path}",
             field="SHARDLIFT_HOME",
             value=str(path.parent),
-            remedy=f"if you do not need it, move the whole home away: mv {path.parent} {path.parent}.old",
+            remedy=f"if you do not need it, move the whole state directory: mv {path.parent} {path.parent}.old",
         )
     with TemporaryDirectory(prefix="shardlift.", dir=path.parent) as folder:
         new = Path(folder) / path.name

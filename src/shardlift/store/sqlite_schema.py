@@ -76,22 +76,22 @@ def _change(path: Path, *, keep: bool, alone: bool) -> None:
             _upgrade(path)
     except Timeout:
         raise BusyError(
-            f"another process has been changing the schema of {path} for {_MIGRATION_TIMEOUT_S} s",
-            remedy="wait for it to end",
+            f"another process has been migrating the schema of {path} for {_MIGRATION_TIMEOUT_S} s",
+            remedy="wait for it to finish",
         ) from None
     except OSError as error:
         raise unusable_home(path.parent, error) from None
     except schema.NewerSchemaError as error:
         raise StoreError(
-            f"this version of Shardlift cannot read {path}, which a newer version has written: {error}",
-            remedy=f"install the newer version again, or {_other_way(path)}",
+            f"this version of Shardlift cannot read {path}, which was written by a newer version: {error}",
+            remedy=f"reinstall the newer version, or {_other_way(path)}",
         ) from None
     if kept is not None:
         _log.warning(
             "database_updated",
-            reason=f"versions of Shardlift before this one cannot use {path} any more",
-            remedy="to go back before a task has run, stop Shardlift, install the older version, and run:"
-            f" {_way_back(path, kept)}",
+            reason=f"earlier versions of Shardlift can no longer use {path}",
+            remedy="to downgrade before a task has run, stop Shardlift, install the older version, and run: "
+            f"{_way_back(path, kept)}",
         )
 
 
@@ -159,11 +159,11 @@ def _require_alone(connection: sqlite3.Connection, path: Path) -> None:
         if error.sqlite_errorcode != sqlite3.SQLITE_BUSY:
             raise
         raise BusyError(
-            f"an older version of Shardlift uses the home {path.parent}, and this version must first update the"
-            " database",
+            f"an older version of Shardlift is using the state directory {path.parent}, and this version must "
+            "migrate the database first",
             field="SHARDLIFT_HOME",
             value=str(path.parent),
-            remedy="restart the older server with this version; end older commands, such as `task watch`",
+            remedy="restart the older server with this version, and stop older commands such as `task watch`",
         ) from None
 
 
@@ -192,5 +192,5 @@ def _other_way(path: Path) -> str:
     """Return how this version can go on, although a newer one has updated the database."""
     for kept in sorted(path.parent.glob(f"{path.name}.before-*")):
         if "" < _state(kept)[0] <= schema.newest():
-            return f"stop Shardlift and return to the data from before that update: {_way_back(path, kept)}"
-    return "set SHARDLIFT_HOME to another folder"
+            return f"stop Shardlift and restore the data from before that update: {_way_back(path, kept)}"
+    return "set SHARDLIFT_HOME to a different directory"

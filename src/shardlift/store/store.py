@@ -140,10 +140,10 @@ class Store:
                     remedy="run the command again",
                 ) from None
             raise UsageError(
-                f"this project already has a cluster {new.name!r}",
+                f"this project already has a cluster named {new.name!r}",
                 field="name",
                 value=new.name,
-                remedy="choose another name, or delete that cluster first",
+                remedy="choose a different name, or delete that cluster first",
             ) from None
 
     async def replace_cluster(self, new: Cluster) -> None:
@@ -186,8 +186,8 @@ class Store:
             rows = (await connection.execute(select(cluster).where(*where).limit(2))).all()
             exact = [row for row in rows if row.id == ref.lower()]
             if len(exact or rows) != 1:
-                why = f"there is no cluster {ref!r}" if not rows else f"several clusters have the name {ref!r}"
-                remedy = "`shardlift cluster list` shows all clusters" if not rows else "use the cluster's id"
+                why = f"cluster {ref!r} not found" if not rows else f"several clusters are named {ref!r}"
+                remedy = "`shardlift cluster list` lists all clusters" if not rows else "use the cluster ID"
                 raise NotFoundError(why, field="cluster", value=ref, remedy=remedy)
             return (await _with_nodes(connection, exact or rows))[0]
 
@@ -288,10 +288,10 @@ class Store:
         for found in await self._selected(*where):
             return found
         raise NotFoundError(
-            f"there is no task {task_id!r}",
+            f"task {task_id!r} not found",
             field="task",
             value=task_id,
-            remedy="`shardlift task list CLUSTER` shows the tasks of a cluster",
+            remedy="`shardlift task list CLUSTER` lists a cluster's tasks",
         )
 
     async def request_retry(self, task_id: str) -> bool:
@@ -327,7 +327,7 @@ class Store:
                 if (newer := await connection.scalar(_NEWER, {"of_task": task_id})) is not None:
                     raise RefusedError(
                         f"task {task_id} cannot be retried: the newer task {newer} has changed the cluster since",
-                        remedy="retry that one if it has failed; else begin a new task",
+                        remedy="retry the newer task if it failed; otherwise start a new task",
                     )
                 failed = select(step.c.node, step.c.order).where(
                     step.c.task_id == task_id, step.c.status == str(StepStatus.FAILED)
@@ -400,7 +400,9 @@ async def insert_project(connection: AsyncConnection, project_id: str, name: str
     """Write a project. Raises UsageError if there already is one of that name."""
     existing = await connection.scalar(select(project.c.id).where(project.c.name == name))
     if existing is not None:
-        raise UsageError(f"there already is a project {name!r}", field="name", value=name, remedy="choose another name")
+        raise UsageError(
+            f"a project named {name!r} already exists", field="name", value=name, remedy="choose a different name"
+        )
     await connection.execute(insert(project).values(id=project_id, name=name, created_at=at))
 
 
@@ -434,10 +436,10 @@ async def insert_task(connection: AsyncConnection, new: Task) -> None:
 def busy(cluster_id: str) -> BusyError:
     """Return the error for a cluster that already has a RUNNING task."""
     return BusyError(
-        "another task runs on this cluster",
+        "another task is running on this cluster",
         field="cluster",
         value=cluster_id,
-        remedy=f"`{command('shardlift task list {}', cluster_id)}` shows it; wait for it, or abort it",
+        remedy=f"wait for the task or abort it; `{command('shardlift task list {}', cluster_id)}` shows it",
     )
 
 
@@ -454,7 +456,7 @@ async def _with_nodes(connection: AsyncConnection, rows: Sequence[Row[Any]]) -> 
     return tuple(found.values())
 
 
-_REMOVING = "its deletion has begun"
+_REMOVING = "it is being deleted"
 
 
 async def set_access(database: Database, cluster_id: str, access: str) -> None:
@@ -491,10 +493,10 @@ def require_available(name: str, status: ClusterStatus) -> None:
         return
     creating = status is ClusterStatus.CREATING
     raise BusyError(
-        f"cluster {name} {'is not complete yet' if creating else 'is being deleted'}",
+        f"cluster {name} {'is still being created' if creating else 'is being deleted'}",
         field="cluster",
         value=name,
-        remedy=f"`{command('shardlift cluster show {}', name)}` says how to {'complete' if creating else 'delete'} it",
+        remedy=f"`{command('shardlift cluster show {}', name)}` shows how to {'complete' if creating else 'delete'} it",
     )
 
 
@@ -506,7 +508,7 @@ def require_free(cluster: Cluster) -> None:
             f"cluster {cluster.name} is busy: {cluster.busy_with}",
             field="cluster",
             value=cluster.id,
-            remedy=f"`{command('shardlift task list {}', cluster.name)}` shows its task; wait for it, or abort it",
+            remedy=f"wait for its task or abort it; `{command('shardlift task list {}', cluster.name)}` shows it",
         )
 
 
@@ -522,18 +524,18 @@ async def _require_idle(connection: AsyncConnection, found: Cluster) -> None:
     task_id = await connection.scalar(running)
     if task_id is not None:
         raise BusyError(
-            f"cluster {found.name} is busy: task {task_id} runs on it",
+            f"cluster {found.name} is busy: task {task_id} is running",
             field="cluster",
             value=found.name,
-            remedy=f"wait for the end of the task, or run `{command('shardlift task abort {} --watch', task_id)}`",
+            remedy=f"wait for the task to finish, or run `{command('shardlift task abort {} --watch', task_id)}`",
         )
     kinds = set(await connection.scalars(select(job.c.kind).where(job.c.cluster_id == found.id, ACTIVE_JOB)))
     if JobKind.UPGRADE in kinds:
         raise BusyError(
-            f"cluster {found.name} is busy: an upgrade path runs on it",
+            f"cluster {found.name} is busy: an upgrade path is running",
             field="cluster",
             value=found.name,
-            remedy=f"wait for its end, or run `{command('shardlift route abort {}', found.name)}`",
+            remedy=f"wait for it to finish, or run `{command('shardlift route abort {}', found.name)}`",
         )
 
 

@@ -14,6 +14,8 @@ from shardlift.summary.data import Fact
 from shardlift.summary.wording import about, between, count, named, quantity, release, size, text
 from shardlift.work.checking.reports import CheckReport
 
+DOWNTIME, _DURATION = "Downtime", "Estimated duration"
+
 
 def costs(
     cluster: Cluster,
@@ -25,31 +27,37 @@ def costs(
 
     `node_s`: the time of a node in the cluster's last task. `range_s`: a guess that knows the cluster's recovery limit.
     """
+    if restart := reports[0].with_downtime:
+        return (_downtime(cluster, [restart], node_s),)
     plans = [report.plan for report in reports if report.plan is not None and report.plan.batches]
     if len(plans) < len(reports):
         return ()
     moved = sum(report.forecast.size_bytes for report in reports if report.forecast is not None)
     nodes, most = len(cluster.nodes), max(len(batch) for plan in plans for batch in plan.batches)
-    people = ", without the time for your approval" if any(node.canary for node in plans[0].nodes) else ""
-    people += ", without the time until you finalize" if plans[0].keeps and len(plans) > 1 else ""
+    people = ", excluding the wait for approval" if any(node.canary for node in plans[0].nodes) else ""
+    people += ", excluding the wait to finalize" if plans[0].keeps and len(plans) > 1 else ""
     if node_s is not None:
-        time = Fact("Time", about(sum(sum(batches_s(plan, node_s)) for plan in plans)), f"By its last task{people}")
+        time = Fact(
+            _DURATION, about(sum(sum(batches_s(plan, node_s)) for plan in plans)), f"Based on the last task{people}"
+        )
     elif cluster.driver and not kind_of(cluster.driver).real and not plans[0].downtime:
-        time = Fact("Time", "Not known yet", "The first simulated node shows it")
+        time = Fact(_DURATION, "Unknown", "Available after the first simulated node")
     else:
         guess = range_s or guess_s(sum(len(plan.batches) for plan in plans), moved)
-        time = Fact("Time", between(*guess), f"A guess{people}")
-    answering = Fact("Nodes up", f"At least {nodes - most} of {nodes}", "Clients must try another node if one is away")
+        time = Fact(_DURATION, between(*guess), f"Rough estimate{people}")
+    answering = Fact(
+        "Nodes up", f"At least {nodes - most} of {nodes}", "Clients must retry on another node while one is down"
+    )
     return time, _downtime(cluster, reports, node_s) if plans[0].downtime else answering, _data(plans, reports, moved)
 
 
 def _downtime(cluster: Cluster, reports: Sequence[CheckReport], node_s: float | None) -> Fact:
     """Return for how long clients get no answer."""
     time, each = downtime_words(node_s), " in each hop" if len(reports) > 1 else ""
-    why = "Clients get no answer"
+    why = "Clients get no response"
     if not cluster.driver or kind_of(cluster.driver).by_hand:
-        why += "; longer if the work by hand is slow"
-    return Fact("Downtime", text("{}{}", quantity(time), each), why, warns=True)
+        why += "; manual steps can make it longer"
+    return Fact(DOWNTIME, text("{}{}", quantity(time), each), why, warns=True)
 
 
 def _data(plans: Sequence[Plan], reports: Sequence[CheckReport], moved: int) -> Fact:
@@ -58,17 +66,17 @@ def _data(plans: Sequence[Plan], reports: Sequence[CheckReport], moved: int) -> 
     giving = [node for node in nodes if node.leaving is not None and node.leaving.copies]
     empty = [node.name for node in plans[0].nodes if node.fresh_data or node.host]
     copies = sum(node.rebuilt for report in reports if report.forecast is not None for node in report.forecast.nodes)
-    rebuilt = f"{count(copies, 'copy is', 'copies are')} rebuilt from others" if copies else ""
+    rebuilt = f"{count(copies, 'copy is', 'copies are')} rebuilt from other nodes" if copies else ""
     if giving:
         source = "the canary" if all(node.canary for node in giving) else count(len({n.name for n in giving}), "node")
         more = any(plan.balancing is not None and plan.balancing.rounds for plan in plans)
         why: str = f"From {source}{'; rebalancing moves more afterwards' if more else ''}"
     elif empty:
-        who = text("{} returns", named(empty[0])) if len(empty) == 1 else f"{len(empty)} nodes return"
+        who = text("{} rejoins", named(empty[0])) if len(empty) == 1 else f"{len(empty)} nodes rejoin"
         why = text("{} empty{}", who, rebuilt and f"; {rebuilt}")
     else:
         why = rebuilt or "Each node keeps its data"
-    return Fact("Data to move", size(moved) if moved else "Nothing", why)
+    return Fact("Data to move", size(moved) if moved else "None", why)
 
 
 def support(cluster: Cluster, now: datetime) -> tuple[Fact, ...]:

@@ -20,9 +20,9 @@ _SLOWER_MS = 20  # and by so much at least
 
 def must_act(standing: Standing, *, may_act: bool, answer: str = "No", why: str = "") -> Fact:
     """Return the answer of the work, unless the cluster itself needs a person."""
-    label = "Must you act?" if may_act else "Must an operator act?"
+    label = "Action required" if may_act else "Operator action required"
     if standing.trouble is Trouble.SILENT:
-        return Fact(label, "Yes", "The cluster does not answer")
+        return Fact(label, "Yes", "The cluster is unreachable")
     if standing.down:
         verb = "is" if len(standing.down) == 1 else "are"
         return Fact(label, "Yes", text("{} {} down", some(standing.down), verb))
@@ -31,50 +31,50 @@ def must_act(standing: Standing, *, may_act: bool, answer: str = "No", why: str 
     if standing.seen.flooded:
         return Fact(label, "Yes", text("{} out of disk space", some_are(standing.seen.flooded)))
     if standing.seen.health is None and answer == "No" and not (standing.away or standing.in_downtime):
-        return Fact(label, "Not known yet", "Shardlift is asking the cluster")
+        return Fact(label, "Unknown", "Querying the cluster")
     return Fact(label, answer, why)
 
 
 def users(standing: Standing) -> Fact:
     """Return whether users notice something."""
-    label, seen = "Are users affected?", standing.seen
+    label, seen = "Clients affected", standing.seen
     if standing.serves_without_data:
         return Fact(label, "Yes", "They can reach an empty node, and their writes to it will be lost")
     if seen.health is None:
         return Fact(label, *_without_answer(standing))
     if standing.trouble is Trouble.RED or seen.flooded:
-        lost = f"Searches fail in {count(len(seen.lost), 'index', 'indices')}"
-        full = Fact(label, "Perhaps", "Writes fail in each index that has a shard on a full disk")
+        lost = f"Searches fail on {count(len(seen.lost), 'index', 'indices')}"
+        full = Fact(label, "Possibly", "Writes fail on every index with a shard on a full disk")
         return Fact(label, "Yes", lost) if seen.lost else full
     before = None if standing.is_idle else standing.series.before
     if doubt := _led_away(standing) or (seen.load is not None and _slower(seen.load, before)):
-        return Fact(label, "Perhaps", doubt)
+        return Fact(label, "Possibly", doubt)
     if standing.down and seen.health.unassigned:
         return Fact(
-            label, "No", f"{count(seen.health.unassigned, 'copy is', 'copies are')} missing: stop no other node"
+            label, "No", f"{count(seen.health.unassigned, 'copy is', 'copies are')} missing: do not stop another node"
         )
     return Fact(label, "No", _searches(seen.load, before))
 
 
 def _without_answer(standing: Standing) -> tuple[str, str]:
     if standing.in_downtime:
-        return "Yes", "They get no answer until the downtime ends"
+        return "Yes", "They get no response until the cluster is back"
     if standing.seen.since is None:
-        return "Not known yet", "Shardlift is asking the cluster"
+        return "Unknown", "Querying the cluster"
     if standing.task is not None and left_down(standing.task) and not standing.superseded:
-        return "Yes", "They get no answer"
-    return "Nobody knows", "Shardlift gets no answer; perhaps they get none either"
+        return "Yes", "They get no response"
+    return "Unknown", "Shardlift cannot reach the cluster, so clients may not be able to either"
 
 
 def _led_away(standing: Standing) -> str:
     task = standing.task
     out = task is not None and standing.phase is Phase.FAILED and standing.cluster.traffic_hook and left_down(task)
-    return "The downtime has not ended, so the load balancer may have no node" if out else ""
+    return "The restart has not finished, so the load balancer may have no nodes" if out else ""
 
 
 def _slower(now: Served, before: Served | None) -> str:
     if now.refused:
-        return f"Nodes have just refused {count(now.refused, 'request')}"
+        return f"Nodes recently rejected {count(now.refused, 'request')}"
     usual = before or Served()
     for what, took, level in (("Searches", now.search_ms, usual.search_ms), ("Writes", now.write_ms, usual.write_ms)):
         if took is not None and level is not None and took > max(level * _SLOWER, level + _SLOWER_MS):
@@ -85,11 +85,13 @@ def _slower(now: Served, before: Served | None) -> str:
 def _searches(now: Served | None, before: Served | None) -> str:
     took, level = (now or Served()).search_ms, (before or Served()).search_ms
     if took is None:
-        return "Each shard has a copy that answers"
+        return "Every shard has an available copy"
     if level is None:
         return text("Searches take {}", ms(took))
     return text(
-        "Searches take {}, {}", ms(took), "as before" if ms(took) == ms(level) else text("and {} before", ms(level))
+        "Searches take {}, {}",
+        ms(took),
+        "as before" if ms(took) == ms(level) else text("compared with {} before", ms(level)),
     )
 
 
@@ -121,14 +123,14 @@ def last_snapshot(saved: LastSnapshots | None, now: datetime) -> Fact:
     if saved is None or saved.missing is None:
         return Fact(label, "Unknown")
     if not saved.indices:
-        return Fact(label, "Not needed", "There is no index")
+        return Fact(label, "Not needed", "There are no indices")
     if saved.unsafe:
         last = "No complete backup" if saved.missing or not saved.oldest_at else when(saved.oldest_at, now)
         return Fact(label, last, "A rollback made a repository unsafe. See shardlift docs snapshots", warns=True)
     if saved.missing:
         none = len(saved.missing) == saved.indices
         lacking = f"{count(len(saved.missing), 'index', 'indices')} of {saved.indices:,}"
-        why = "No index is in a snapshot" if none else f"No snapshot has {lacking}"
+        why = "No index is in a snapshot" if none else f"Not in any snapshot: {lacking}"
         return Fact(label, "None" if none else "Incomplete", why, warns=True)
     every = "the only index" if saved.indices == 1 else f"all {saved.indices:,} indices"
-    return Fact(label, when(saved.oldest_at, now) if saved.oldest_at else "Complete", f"It has {every}")
+    return Fact(label, when(saved.oldest_at, now) if saved.oldest_at else "Complete", f"It contains {every}")

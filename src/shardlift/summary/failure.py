@@ -22,7 +22,7 @@ def cause_of(row: StepRow) -> str:
 
 def what_failed(row: StepRow) -> str:
     """Return words that continue the name of its node."""
-    return "does not start" if row.order == SubStep.NODE_START else f"has failed at its {row.name.lower()}"
+    return "failed to start" if row.order == SubStep.NODE_START else f"failed during {row.name.lower()}"
 
 
 def whole_cause(row: StepRow) -> str:

@@ -38,13 +38,13 @@ def words_of(one: Interruption) -> str:
     """Return its line in the history of the task."""
     if one.kind == FAILURE:
         where = SubStep(one.order or 0).title.lower()
-        return text("{} failed at its {}: {}", named(one.node or ""), where, message(one.reason))
+        return text("{} failed during {}: {}", named(one.node or ""), where, message(one.reason))
     if one.until is None:
-        return message(sentence(f"it waits for {one.reason}"))
+        return message(sentence(f"waiting for {one.reason}"))
     lasted = span((one.until - one.at).total_seconds())
     if one.kind == WaitKind.WINDOW:
-        return text("It waited {} for its maintenance window", lasted)
-    said = "It was paused, and waited" if one.kind == WaitKind.PAUSE else "It waited"
+        return text("Waited {} for the maintenance window", lasted)
+    said = "Paused, and waited" if one.kind == WaitKind.PAUSE else "Waited"
     return text("{} {} for {}", said, lasted, message(one.reason))
 
 

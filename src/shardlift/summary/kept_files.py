@@ -13,7 +13,7 @@ from shardlift.summary.wording import joined, message, named, sentence, size, te
 from shardlift.text.printed import command
 from shardlift.text.readable import release_name
 
-NOTHING_LOST = "The new release had accepted no write, so the return loses nothing."
+NOTHING_LOST = "The new version accepted no writes, so the rollback loses no data."
 _OWN = frozenset({TaskKind.UPGRADING, TaskKind.ROLLING_BACK})
 
 
@@ -21,21 +21,21 @@ def losses(kept: Kept, now: datetime) -> tuple[str, ...]:
     """Return what a person must know before they confirm a rollback."""
     return (
         text(
-            "All that was written since {} will be lost: documents, indices and settings.",
+            "Everything written since {} will be lost, including documents, indices and settings.",
             when(kept.since, now, dated=True),
         ),
-        "Users and passwords return to that time too, and so perhaps Shardlift's own login.",
+        "Users and passwords are also rolled back, which may include Shardlift's own account.",
     )
 
 
 def kept_size(kept: Kept) -> str:
-    return size(kept.size_bytes) if kept.size_bytes else "files"
+    return text("{} of rollback data", size(kept.size_bytes)) if kept.size_bytes else "rollback data"
 
 
 def kept_words(kept: Kept, now: datetime) -> str:
-    """Return `1.2 GiB for a rollback to OpenSearch 2.19.4, since 02:08`."""
+    """Return `1.2 GiB of rollback data for OpenSearch 2.19.4, since 02:08`."""
     old = release_name(kept.release)
-    return text("{} for a rollback to {}, since {}", kept_size(kept), old, when(kept.since, now))
+    return text("{} for {}, since {}", kept_size(kept), old, when(kept.since, now))
 
 
 def kept_fact(standing: Standing) -> Fact | None:
@@ -43,14 +43,14 @@ def kept_fact(standing: Standing) -> Fact | None:
     kept, task = standing.cluster.kept, standing.task
     if kept is None or (standing.cluster.busy_with is not None and task is not None and task.kind in _OWN):
         return None
-    return Fact("kept", kept_words(kept, standing.now))
+    return Fact("rollback", kept_words(kept, standing.now))
 
 
 def why_returned(standing: Standing) -> str:
     """Return why Shardlift has begun a rollback by itself."""
     row = first_failure(standing.undone)
     where = text(" at {}: {}", named(row.node), message(sentence(cause_of(row)))) if row else "."
-    return text("Its upgrade has failed{} {}", where, NOTHING_LOST)
+    return text("The upgrade failed{} {}", where, NOTHING_LOST)
 
 
 def ways(standing: Standing) -> tuple[Step, ...]:
@@ -70,14 +70,14 @@ def ways(standing: Standing) -> tuple[Step, ...]:
     well = standing.trouble is None and not standing.is_mixed and standing.phase is not Phase.FAILED
     well = well and (task.status is TaskStatus.SUCCESS or standing.seen.health is not None)
     free = Step(
-        "If you trust the new release, free the kept files",
-        "Until then, Shardlift does not upgrade, move or replace a node.",
+        "To keep the new version, finalize the upgrade",
+        "This deletes the rollback data. Until then, nodes cannot be upgraded, moved or replaced.",
         actions=action(ActionKind.FINALIZE, "Finalize"),
     )
     back = Step(
-        joined(("Or return" if well or standing.phase is Phase.FAILED else "You can return",
+        joined(("Or roll back" if well or standing.phase is Phase.FAILED else "You can roll back",
                 text("all nodes to {}", release_name(kept.release)))),
-        text("This loses all writes since {}, and needs an administrator.", when(kept.since, standing.now)),
+        text("This loses all writes since {}, and requires an administrator.", when(kept.since, standing.now)),
         actions=action(ActionKind.ROLLBACK, "Roll back"),
     )  # fmt: skip
     return (free, back) if well else (back,)

@@ -5,16 +5,15 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass
 
-from shardlift.model import Health, Task, TaskKind, TaskStatus
+from shardlift.model import Health, Task, TaskStatus
 from shardlift.model.downtime import downtime_s
 from shardlift.model.task import NEW_IMAGE
 from shardlift.summary.facts import users
-from shardlift.summary.of_task import result_of
+from shardlift.summary.modes import choose_wording
 from shardlift.summary.standing import Standing, last_turn
-from shardlift.summary.wording import NOUNS, count, release, some, span
+from shardlift.summary.wording import count, some, span
 
-_OFFER = re.compile(r"; `shardlift task rollback [^;]{1,200}")  # the summary has that, too
-_COUNTED = frozenset({TaskKind.UPGRADING, TaskKind.ROLLING_BACK})
+_OFFER = re.compile(r"; `shardlift task rollback [^;]{1,200}")  # only in messages that earlier releases stored
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,10 +35,8 @@ def live(standing: Standing) -> Live:
     if task is None:
         return Live("", "", *now, "", "")
     end = _result(standing, task) if task.status is TaskStatus.SUCCESS else "", _notes(standing, task)
-    if task.kind in NEW_IMAGE and target is not None:
-        what = "return of the canary" if task.kind is TaskKind.REJECTING else NOUNS[task.kind]
-        return Live(f"{what} to {release(target.engine, target.version)}", str(target.version), *now, *end)
-    return Live(f"{NOUNS[task.kind]} of {count(len(task.total), 'node')}", "", *now, *end)
+    version = str(target.version) if task.kind in NEW_IMAGE and target is not None else ""
+    return Live(choose_wording(standing, task).title, version, *now, *end)
 
 
 def _health(standing: Standing) -> str:
@@ -47,16 +44,16 @@ def _health(standing: Standing) -> str:
     if standing.in_downtime:
         return "a node is running without its data" if standing.serves_without_data else "down as planned"
     if health is None:
-        return "" if standing.seen.since is None else "does not answer"
+        return "" if standing.seen.since is None else "not responding"
     if standing.down:
         return f"{health.status}, but {some(standing.down)} {'is' if len(standing.down) == 1 else 'are'} down"
     there = {node.name for node in standing.seen.nodes}
     if health.status is Health.YELLOW and health.unassigned and (away := sorted(standing.away - there)):
-        return f"yellow as expected: {count(health.unassigned, 'replica waits', 'replicas wait')} for {some(away)}"
+        return f"yellow as expected: {count(health.unassigned, 'replica')} waiting for {some(away)}"
     copies = (
         (health.unassigned, "copy is unassigned", "copies are unassigned"),
-        (health.initializing, "copy recovers", "copies recover"),
-        (health.relocating, "copy moves", "copies move"),
+        (health.initializing, "copy is recovering", "copies are recovering"),
+        (health.relocating, "copy is relocating", "copies are relocating"),
     )
     busy = ", ".join(count(*one) for one in copies if one[0])
     return f"{health.status}: {busy}" if busy else str(health.status)
@@ -64,7 +61,7 @@ def _health(standing: Standing) -> str:
 
 def _clients(standing: Standing) -> str:
     if standing.seen.health is None and not standing.serves_without_data:
-        return "get no answer until the downtime ends" if standing.in_downtime else ""
+        return "get no response until the cluster is back" if standing.in_downtime else ""
     fact = users(standing)
     return f"{fact.why[:1].lower()}{fact.why[1:]}"
 
@@ -93,7 +90,5 @@ def _result(standing: Standing, task: Task) -> str:
     how = [str(seen.health.status)] if seen.health and not standing.superseded and seen.at >= last_turn(task) else []
     how += [f"down for {span(down_s)}"] if (down_s := downtime_s(task, standing.undone)) is not None else []
     how += [] if task.fail_message else ["all settings restored"]
-    work = f": {count(len(task.total), 'node')}" if task.kind in _COUNTED else ""
-    if task.kind is TaskKind.REJECTING:
-        return ", ".join((f"{standing.cluster.name} {result_of(standing)}", f"after {took}", *how))
-    return ", ".join((f"{standing.cluster.name} {result_of(standing)}{work} in {took}", *how))
+    wording = choose_wording(standing, task)
+    return ", ".join((f"{standing.cluster.name} {wording.result}{wording.describe_duration(took)}", *how))

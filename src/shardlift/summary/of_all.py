@@ -14,26 +14,26 @@ def headline(standings: Sequence[Standing], *, may_act: bool) -> str:
     """Return how many need a person, or else how many are in work."""
     states, total, you = Counter(one.state for one in standings), len(standings), "you" if may_act else "an operator"
     urgent = (
-        (states[State.TROUBLE], "is in trouble", "are in trouble"),
-        (states[State.NEEDS_OPERATOR], f"waits for {you}", f"wait for {you}"),
+        (states[State.TROUBLE], "has a problem", "have problems"),
+        (states[State.NEEDS_OPERATOR], f"is waiting for {you}", f"are waiting for {you}"),
     )
     calm = (
-        (states[State.RUNNING] + states[State.WAITING], "is in work", "are in work"),
-        (states[State.UNKNOWN], "has not answered yet", "have not answered yet"),
+        (states[State.RUNNING] + states[State.WAITING], "has a running task", "have running tasks"),
+        (states[State.UNKNOWN], "has not responded yet", "have not responded yet"),
     )
     returned, keeping = sum(one.has_returned for one in standings), sum(bool(one.cluster.kept) for one in standings)
     to_know = (
-        (returned, "has returned from a failed upgrade", "have returned from a failed upgrade"),
-        (keeping, "keeps files for a rollback", "keep files for a rollback"),
+        (returned, "was rolled back after a failed upgrade", "were rolled back after a failed upgrade"),
+        (keeping, "has rollback data", "have rollback data"),
     )
     for kinds in (urgent, calm, to_know):
         if parts := [(number, one if number == 1 else many) for number, one, many in kinds if number]:
             first = f"{f'{parts[0][0]} of {total} clusters' if total > 1 else 'Your cluster'} {parts[0][1]}"
             return ", and ".join((first, *(f"{number} {words}" for number, words in parts[1:])))
     if total <= 1:
-        return "Your cluster needs nothing" if total else "Shardlift knows no cluster yet"
+        return "Your cluster needs no action" if total else "No clusters yet"
     newer = states[State.UPGRADABLE]
-    return f"None of {total} clusters needs anything{f', and {newer} can be upgraded' if newer else ''}"
+    return f"None of the {total} clusters needs action{f', and {newer} can be upgraded' if newer else ''}"
 
 
 def needs_nothing(one: Standing) -> bool:

@@ -14,7 +14,7 @@ from shardlift.model.requests import Move, ReplaceRequest, RestartRequest
 from shardlift.model.values import listed
 from shardlift.planning.way_back import WayBack
 from shardlift.service.clusters.existing import ExistingReport, restart_under_way
-from shardlift.summary.costs import costs, support
+from shardlift.summary.costs import DOWNTIME, costs, support
 from shardlift.summary.data import Action, ActionKind, Fact, State, Step, Summary
 from shardlift.summary.facts import last_snapshot
 from shardlift.summary.way_back import way_back
@@ -25,9 +25,8 @@ from shardlift.work.checking.reports import CheckReport
 
 _NOT_DEAD = "dead_node_is_down"  # a warning that the verdict has
 NODE_DOWN = "nodes_present"  # and another one
-_NUMBERS = ("no", "one", "two", "three", "four", "five")
-_NOT_BEGUN = "Nothing has started."
-_TOO_SMALL = "It cannot go on while a node is away, so it needs more nodes or a downtime. "
+_NOT_BEGUN = "Nothing was started."
+_TOO_SMALL = "The cluster is too small to stay available while a node is down. Use --downtime, or add nodes. "
 
 Found = Mapping[str, Any]
 
@@ -50,8 +49,8 @@ def upgrade_verdict(
     """
     there, left = release(goal.engine, goal.version), sum(node.image_id != goal.id for node in cluster.nodes)
     if not left or not (named or hops[0].plan or hops[0].findings):
-        said = "All nodes of {} run {} already" if named else "{} is up to date with {}"
-        detail = "" if named else "Shardlift knows no newer release that one upgrade reaches."
+        said = "All nodes of {} already run {}" if named else "{} is up to date with {}"
+        detail = "" if named else "There is no known newer version within one upgrade."
         return Summary(State.OK, text(said, cluster.name, there), detail, facts=support(cluster, now))
     wish, findings = (
         upgrade_wish(goal, len(hops), downtime=hops[0].downtime),
@@ -62,12 +61,12 @@ def upgrade_verdict(
     if not any(hop.blocking for hop in hops):
         found = _with_repairs(found, cluster, wish, hops[0], causes or {})
     if left < len(cluster.nodes):
-        more = f"It is halfway there: {left} of {len(cluster.nodes)} nodes to upgrade."
+        more = f"It is partially upgraded: {left} of {len(cluster.nodes)} nodes remain."
     else:
-        more = "" if named else f"{goal.version} is the newest release that one upgrade reaches."
+        more = "" if named else f"{goal.version} is the latest version within one upgrade."
     if len(hops) > 1 and hops[0].way_back is WayBack.ROLLBACK:
         finalize = command("shardlift task finalize {}", cluster.name)
-        more = joined((more, message(f"After each hop, it waits until you run `{finalize}`")))
+        more = joined((more, message(f"After each hop, the upgrade waits until you run `{finalize}`")))
         found = replace(found, detail_commands=(finalize,))
     return replace(found, detail=joined((found.detail, more)))
 
@@ -75,15 +74,15 @@ def upgrade_verdict(
 def upgrade_wish(goal: Image, hops: int = 1, *, downtime: bool = False) -> str:
     """Return the words that continue "books can ..."."""
     several = f" in {hops} hops" if hops > 1 else ""
-    return f"go to {release(goal.engine, goal.version)}{several}{' with a downtime' if downtime else ''}"
+    return f"be upgraded to {release(goal.engine, goal.version)}{several}{' with a full-cluster restart' * downtime}"
 
 
 def move_verdict(cluster: Cluster, request: Move, report: CheckReport, now: datetime, needs: Sequence[Fact]) -> Summary:
     """Return the verdict on a restart, a replacement or a change of zones. `needs`: its `costs`."""
     wish = move_wish(cluster, request, len(report.plan.nodes) if report.plan else 0)
     if request.policy.downtime and (request.policy.script or request.policy.reboot):
-        more = f"; without the time of the {'reboot' if request.policy.reboot else 'script'}"
-        needs = [replace(one, why=one.why + more) if one.label == "Downtime" else one for one in needs]
+        more = f"; excluding the time for the {'reboot' if request.policy.reboot else 'script'}"
+        needs = [replace(one, why=one.why + more) if one.label == DOWNTIME else one for one in needs]
     found = verdict(cluster, wish, report.findings, (*needs, last_snapshot(report.snapshots, now)))
     return found if isinstance(request, ReplaceRequest) else _with_repairs(found, cluster, wish, report, {})
 
@@ -95,7 +94,7 @@ def move_wish(cluster: Cluster, request: Move, nodes: int = 0) -> str:
         name = next((node.name for node in cluster.nodes if request.node in {node.id, node.name}), request.node)
         return text("replace {}", some([name]))
     if isinstance(request, RestartRequest):
-        return f"restart {which}{' with a downtime' if request.policy.downtime else ''}"
+        return f"restart {which}{' with a full-cluster restart' if request.policy.downtime else ''}"
     return text("move {} from {} to {}", which, _zones(request.source), _zones(request.target))
 
 
@@ -114,15 +113,18 @@ def existing_verdict(report: ExistingReport, *, named: bool = True) -> Summary:
     if all(node.image_id == report.image.id for node in cluster.nodes):
         return found
     if (restart := restart_under_way(report.seen)) is not None:
-        said = text("Someone seems to be restarting the nodes of {}: {}", cluster.name, restart)
-        remedy = "Wait until all nodes are back and shard allocation is on, then check again."
+        said = text("The nodes of {} appear to be restarting: {}", cluster.name, restart)
+        remedy = "Wait until all nodes have rejoined and shard allocation is enabled, then check again."
         return Summary(
-            State.NEEDS_OPERATOR, said, f"{remedy} If nobody restarts nodes, fix what follows.", steps=found.steps
+            State.NEEDS_OPERATOR,
+            said,
+            f"{remedy} If no restart is in progress, fix the following issues.",
+            steps=found.steps,
         )
     if report.check.blocking and report.refused:
-        said = text("Shardlift cannot judge {}: the login lacks a privilege", cluster.name)
+        said = text("Shardlift cannot check {}: the account lacks a privilege", cluster.name)
         role = "shardlift cluster role"
-        detail = message(f"Check again once the login has the role that this prints: `{role}`")
+        detail = message(f"Grant the account the role that this command prints, then check again: `{role}`")
         return Summary(State.NEEDS_OPERATOR, said, detail, steps=found.steps, detail_commands=(role,))
     return found
 
@@ -134,18 +136,18 @@ def verdict(
     blocks, to_mind, warnings = sorted_out(cluster, findings)
     name, steps = cluster.name, tuple(_step(cluster, one, image) for one in blocks or to_mind)
     if blocks:
-        said = text("{} cannot {} yet. Fix {} first", name, wish, _things(len(blocks)))
+        said = text("{} cannot {} yet. Fix {} first", name, wish, count(len(blocks), "issue"))
         small = any(one["tag"] == FindingTag.DOWNTIME_POSSIBLE for one in blocks)
         return Summary(State.NEEDS_OPERATOR, said, _TOO_SMALL * small + _NOT_BEGUN, (), tuple(facts), steps)
     if to_mind:
-        said = text("{} can {}, if you mind {} on its hosts", name, wish, _things(len(to_mind)))
-        detail = f"Otherwise a node does not start. {_NOT_BEGUN}"
+        said = text("{} can {} after you fix {}", name, wish, count(len(to_mind), "host issue"))
+        detail = f"Otherwise a node will fail to start. {_NOT_BEGUN}"
         return Summary(State.NEEDS_OPERATOR, said, detail, (), tuple(facts), steps)
     if alive := next((one for one in warnings if one["rule"] == _NOT_DEAD), None):
-        said = text("{} can {}, but it is not dead", name, wish)
-        step = _step(cluster, {**alive, "remedy": "to evacuate it first, do not call it dead"}, image)
+        said = text("{} can {}, but the node is still running", name, wish)
+        step = _step(cluster, {**alive, "remedy": "to evacuate it first, do not mark it as dead"}, image)
         return Summary(State.NEEDS_OPERATOR, said, _NOT_BEGUN, (), tuple(facts), (step,))
-    detail = f"Shardlift has found nothing to fix. {_NOT_BEGUN}"
+    detail = f"No blocking issues were found. {_NOT_BEGUN}"
     return Summary(State.OK, text("{} can {} now", name, wish), detail, facts=tuple(facts))
 
 
@@ -160,8 +162,8 @@ def _with_repairs(
     cause, others = next((causes[name] for name in down if name in causes), ""), len(nodes) - len(down)
     verb, them = ("is", "it") if len(down) == 1 else ("are", "them")
     said = text("{} can {}, but {} {} down{}", cluster.name, wish, some(down), verb, cause and f": {cause.rstrip('.')}")
-    follow = f", and {count(others, 'other node follows', 'other nodes follow')}" if others else ""
-    detail = f"Remove {'that' if cause else 'the'} cause first. Shardlift then repairs {them}{follow}. {_NOT_BEGUN}"
+    follow = f", followed by {count(others, 'other node')}" if others else ""
+    detail = f"Fix {'that' if cause else 'the'} cause first. Shardlift then repairs {them}{follow}. {_NOT_BEGUN}"
     steps = (_step(cluster, one, "") for one in sorted_out(cluster, report.findings)[2] if one["rule"] == NODE_DOWN)
     return replace(found, state=State.NEEDS_OPERATOR, sentence=said, detail=detail, steps=(*steps, *found.steps))
 
@@ -185,10 +187,6 @@ def to_know(cluster: Cluster, findings: Iterable[Finding]) -> list[tuple[str, Fo
     return [(_title(cluster, one), one) for one in warnings if one["rule"] not in {_NOT_DEAD, NODE_DOWN}]
 
 
-def _things(number: int) -> str:
-    return f"{_NUMBERS[number] if number < len(_NUMBERS) else number} thing{'' if number == 1 else 's'}"
-
-
 def _title(cluster: Cluster, found: Found) -> str:
     own = found["subject"] == cluster.name
     return message(sentence(found["reason"]) if own else f"{found['subject']}: {found['reason']}.")
@@ -197,8 +195,8 @@ def _title(cluster: Cluster, found: Found) -> str:
 def _step(cluster: Cluster, found: Found, image: str) -> Step:
     commands = tuple(found["commands"])
     request = found["remedy"] if commands == (found["remedy"],) else ""
-    remedy = "This request changes that:" if request else sentence(found["remedy"])
-    words = message(f"Seen: {found['evidence']}. {remedy}")
+    remedy = "To fix it, send this request:" if request else sentence(found["remedy"])
+    words = message(f"Evidence: {found['evidence']}. {remedy}")
     action = _action(cluster, found, image) if cluster.id else None  # otherwise Shardlift has only read the cluster
     actions = (action,) if action else ()
     return Step(_title(cluster, found), words, request, actions, found["rule"], () if request else commands)

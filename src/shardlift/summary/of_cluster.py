@@ -48,37 +48,37 @@ def idle_summary(standing: Standing, *more: Fact) -> Summary:
     if standing.phase is Phase.INCOMPLETE:
         return _incomplete(standing)
     if health is None:
-        return Summary(State.UNKNOWN, text("{} has not answered yet", cluster.name), "Shardlift is asking it.")
-    how = "is well" if health.status is Health.GREEN else f"is {health.status}"
+        return Summary(State.UNKNOWN, text("{} has not responded yet", cluster.name), "Querying the cluster.")
+    how = "is healthy" if health.status is Health.GREEN else f"is {health.status}"
     missing = f"{count(health.unassigned, 'copy is', 'copies are')} missing" if health.unassigned else ""
     load, mixed = standing.seen.load, standing.is_mixed
-    speed = Fact("Speed", "No searches", "in the last seconds") if load else Fact("Speed", "Not measured yet")
+    speed = Fact("Latency", "No searches", "in the last few seconds") if load else Fact("Latency", "Not measured yet")
     if load is not None and load.search_ms is not None:
-        writes = "" if load.write_ms is None else text("{} a write", ms(load.write_ms))
-        speed = Fact("Speed", text("{} a search", ms(load.search_ms)), writes)
+        writes = "" if load.write_ms is None else text("{} per write", ms(load.write_ms))
+        speed = Fact("Latency", text("{} per search", ms(load.search_ms)), writes)
     runs = ("Two versions", releases(standing)) if mixed else (release(cluster.engine, cluster.version),)
     copies = missing or count(health.active_shards, "shard copy", "shard copies")
     facts = (
         Fact("Health", health.status.capitalize(), copies),
-        Fact("Runs", *runs),
+        Fact("Version", *runs),
         speed,
         *more,
     )
     failed = _last_failure(standing)
-    if mixed and (rest := _upgrade_again(standing, "Upgrade the others")):
+    if mixed and (rest := _upgrade_again(standing, "Upgrade the remaining nodes")):
         detail = joined(
-            (failed, "Both versions work side by side, but shards cannot move from a new node to an old one.")
+            (failed, "Both versions can run together, but shards cannot relocate from a new node to an old one.")
         )
         return Summary(standing.state, text("{} {}: {}", cluster.name, how, releases(standing)), detail, (rest,), facts)
     if (kept := cluster.kept) is not None:
-        said = text("{} {}, and can still return to {}", cluster.name, how, release_name(kept.release))
-        keeps = text("Its hosts have kept {} since {}.", kept_size(kept), when(kept.since, standing.now))
+        said = text("{} {}. Rollback to {} is available", cluster.name, how, release_name(kept.release))
+        keeps = text("Its hosts have {} from {}.", kept_size(kept), when(kept.since, standing.now))
         return Summary(standing.state, said, joined((failed, keeps)), (), facts)
     if newer is None:
-        return Summary(standing.state, text("{} {}, and up to date", cluster.name, how), failed, (), facts)
-    said = text("{} {}, and {} is available", cluster.name, how, release(newer.engine, newer.version))
-    plan = check_upgrade(cluster, "See the plan", newer.reference)
-    detail = joined((failed, "The plan says whether it can go there now. It changes nothing."))
+        return Summary(standing.state, text("{} {} and up to date", cluster.name, how), failed, (), facts)
+    said = text("{} {}. {} is available", cluster.name, how, release(newer.engine, newer.version))
+    plan = check_upgrade(cluster, "Show the plan", newer.reference)
+    detail = joined((failed, "Run a check to see whether it can be upgraded now. The check makes no changes."))
     return Summary(standing.state, said, detail, (plan,), facts)
 
 
@@ -95,14 +95,14 @@ def _last_failure(standing: Standing) -> str:
 def _incomplete(standing: Standing) -> Summary:
     cluster = standing.cluster
     creating = cluster.status is ClusterStatus.CREATING
-    said = text("{} {}", cluster.name, "is not complete yet" if creating else "is not deleted yet")
+    said = text("{} {}", cluster.name, "is still being created" if creating else "is being deleted")
     delete = command("shardlift cluster delete {}", cluster.name)
     detail = (
-        f"If its `cluster create` no longer runs, repeat that command to continue, or remove it with `{delete}`."
+        f"If `cluster create` is no longer running, repeat that command to continue, or remove it with `{delete}`."
         if creating
-        else f"If its `cluster delete` no longer runs, `{delete}` completes the deletion."
+        else f"If `cluster delete` is no longer running, finish the deletion with `{delete}`."
     )
-    action = Action(ActionKind.DELETE, "Delete it", delete, cluster_id=cluster.id)
+    action = Action(ActionKind.DELETE, "Delete the cluster", delete, cluster_id=cluster.id)
     return Summary(State.NEEDS_OPERATOR, said, message(detail), (action,))
 
 
@@ -111,24 +111,27 @@ def trouble_summary(standing: Standing, *, may_act: bool) -> Summary:
     cluster, seen, down = standing.cluster, standing.seen, text("{} down", some_are(standing.down))
     failure = standing.failure if standing.failure and standing.failure.node in standing.down else None
     if standing.trouble is Trouble.SILENT:
-        said = text("{} has not answered since {}", cluster.name, when(seen.since or seen.at, standing.now))
+        said = text("{} has been unreachable since {}", cluster.name, when(seen.since or seen.at, standing.now))
         detail: str = message(sentence(cut(seen.problem)))
     elif standing.trouble is Trouble.RED:
-        said = text("{} is red: {} no copy", cluster.name, count(sum(seen.lost.values()), "shard has", "shards have"))
+        said = text(
+            "{} is red: {} no started copy", cluster.name, count(sum(seen.lost.values()), "shard has", "shards have")
+        )
         detail = text(
-            "Searches in these indices fail, and all others work.{}", text(" {}.", down) if standing.down else ""
+            "Searches on the affected indices fail. All other indices are available.{}",
+            text(" {}.", down) if standing.down else "",
         )
     elif standing.trouble is Trouble.FLOODED:
         said = text("{}: {} above the flood-stage watermark", cluster.name, some_are(seen.flooded))
-        detail = "The engine blocks writes to each index with a shard there. Searches still work."
+        detail = "The engine blocks writes to every index with a shard on a full disk. Searches still work."
     else:
         cause = text(". {}", message(sentence(cause_of(failure)).removesuffix("."))) if failure else ""
         said = text("{}: {}{}", cluster.name, down, cause)
-        detail = f"The other {count(len(seen.nodes), 'node answers', 'nodes answer')} all searches."
+        detail = f"The other {count(len(seen.nodes), 'node is', 'nodes are')} serving all searches."
     if failure is not None and standing.trouble is not Trouble.DOWN:
         detail = joined((detail, _last_failure(standing)))
     if (task := standing.task) and cluster.busy_with is not None and standing.trouble is not Trouble.FLOODED:
-        detail = text("{} The {} stops no further node until then.", detail, NOUNS[task.kind])
+        detail = text("{} The {} will not stop another node until this is resolved.", detail, NOUNS[task.kind])
     facts = (
         must_act(standing, may_act=may_act),
         users(standing),
@@ -141,15 +144,16 @@ def trouble_summary(standing: Standing, *, may_act: bool) -> Summary:
 
 def _make_room(standing: Standing) -> Iterator[Step]:
     yield Step(
-        text("Free disk space on {}", some(standing.seen.flooded)),
-        "Enlarge the disk, add a data node, or delete indices that nobody needs.",
+        text("Free up disk space on {}", some(standing.seen.flooded)),
+        "Enlarge the disk, add a data node, or delete unneeded indices.",
     )
     if standing.cluster.engine is EngineKind.ELASTICSEARCH and standing.cluster.version < _LIFTS_BLOCKS:
         yield Step(
-            message("Then remove `index.blocks.read_only_allow_delete`"), "This release does not do that itself."
+            message("Then remove `index.blocks.read_only_allow_delete`"),
+            "This version does not remove the block automatically.",
         )
     else:
-        yield Step("Then wait a moment", "Below the high watermark, the engine allows writes again.")
+        yield Step("Then wait", "The engine allows writes again when usage is below the high watermark.")
 
 
 def _repairs(standing: Standing) -> Iterator[Step]:
@@ -157,38 +161,31 @@ def _repairs(standing: Standing) -> Iterator[Step]:
     half = [name for name in standing.down if name in left_half_done(task)]
     if task is not None and left_down(task) and cluster.kept is not None and task.kind is not TaskKind.REBOOTING:
         return  # its nodes may have half of a release, and only the rollback is offered
-    if (
-        half
-        and task is not None
-        and task.kind is TaskKind.UPGRADING
-        and (again := _upgrade_again(standing, "Repair it"))
-    ):
+    if half and task is not None and task.kind is TaskKind.UPGRADING and (again := _upgrade_again(standing, "Repair")):
         if standing.failure is not None:
-            yield Step(
-                text("Remove the cause on {}", named(standing.failure.node)), "Otherwise it fails in the same way."
-            )
+            yield Step(text("Fix the cause on {}", named(standing.failure.node)), "Otherwise it will fail again.")
         others = len(task.total) - len(standing.done) - len(half)
         follow = f", and then upgrades {count(others, 'more node')}" if others > 0 else ""
-        why = f"It may have half of the new release. A new upgrade repairs it first{follow}. You see the plan before."
-        title = "Then repair {}" if standing.failure else "The upgrade has ended at {}"
+        why = f"It may be partially upgraded. A new upgrade repairs it first{follow}. You can review its plan."
+        title = "Then repair {}" if standing.failure else "The upgrade ended at {}"
         yield Step(text(title, some(half)), why, actions=(again,))
         return
     nodes = standing.down or (tuple(node.name for node in cluster.nodes) if standing.trouble is Trouble.SILENT else ())
     if not nodes:
-        yield Step("Ask the cluster why it has no place for these shards", command="GET _cluster/allocation/explain")
+        yield Step("Find out why these shards are unassigned", command="GET _cluster/allocation/explain")
         return
     if kind_of(cluster.driver).created:
-        yield Step("See whether the engines run", command=command("shardlift cluster show {}", cluster.name))
+        yield Step("Check whether the engines are running", command=command("shardlift cluster show {}", cluster.name))
     elif kind_of(cluster.driver).compose:
         look = command("docker compose logs --tail 100")
-        yield Step("In the directory of the project, see why the engine has ended", command=look)
+        yield Step("In the project directory, check why the engine exited", command=look)
     else:
         where = some(nodes) if standing.down else "a host"
         look = command("sudo journalctl --unit {} --since '1 hour ago'", standing.unit) if standing.unit else _LOOK
-        yield Step(text("See on {} why the engine has ended", where), command=look)
+        yield Step(text("On {}, check why the engine exited", where), command=look)
     if kind_of(cluster.driver).by_hand or cluster.busy_with is not None or half:
         start = command("sudo systemctl start {}", standing.unit) if standing.unit else ""
-        yield Step("Remove the cause, then start the engine there", command=start)
+        yield Step("Fix the cause, then start the engine", command=start)
     else:
         single = [(text("Start {}", named(name)), name) for name in nodes]
         offers = single if standing.down and len(nodes) <= _TODO_MAX else [(text("Start the nodes"), "")]
@@ -196,11 +193,13 @@ def _repairs(standing: Standing) -> Iterator[Step]:
             Action(ActionKind.START_NODES, label, main=not at, cluster_id=cluster.id, node=node)
             for at, (label, node) in enumerate(offers)
         )
-        yield Step("Remove the cause, then start the engine", actions=actions)
+        yield Step("Fix the cause, then start the engine", actions=actions)
     if standing.down and not kind_of(cluster.driver).created and cluster.busy_with is None:
         how = advise_adoption(cluster)
-        adopt = Action(ActionKind.ADOPT_AGAIN, "Add it again", how, cluster_id=cluster.id)
-        yield Step("Has it left for good?", "Then add the cluster again, with the same name.", actions=(adopt,))
+        adopt = Action(ActionKind.ADOPT_AGAIN, "Adopt again", how, cluster_id=cluster.id)
+        yield Step(
+            "If the node was removed permanently", "Adopt the cluster again, with the same name.", actions=(adopt,)
+        )
 
 
 def _upgrade_again(standing: Standing, label: str) -> Action | None:
@@ -237,26 +236,34 @@ def path_summary(
     cluster, path = standing.cluster, standing.path
     assert path is not None, "the caller has looked"
     waits, you = path.waits, "you" if may_act else "an operator"
-    there = "its next release" if goal is None else release(goal.engine, goal.version)
-    so_far = f"Hop {path.begun} of {len(path.hops)} is done. " if path.begun else "No node has changed. "
+    there = "its next version" if goal is None else release(goal.engine, goal.version)
+    so_far = f"Hop {path.begun} of {len(path.hops)} is done. " if path.begun else "No node has been changed. "
     version = Fact("Version", f"{cluster.version} to {goal.version if goal else 'the next one'}")
     if standing.phase is Phase.PATH_WAITS:
-        said, detail = text("{} is about to go to {}", cluster.name, there), f"{so_far}Shardlift checks it first."
+        said, detail = (
+            text("{} is about to be upgraded to {}", cluster.name, there),
+            f"{so_far}Shardlift checks it first.",
+        )
         if waits is not None and waits.kind is WaitKind.QUEUE:
-            said = text("{} goes to {} after {}", cluster.name, there, waits.evidence.get("before", "another one"))
-            detail = "It begins by itself once that upgrade has succeeded. If someone ends that one, this one ends too."
+            said = text(
+                "{} will be upgraded to {} after {}",
+                cluster.name,
+                there,
+                waits.evidence.get("before", "another cluster"),
+            )
+            detail = "It starts automatically when that upgrade succeeds. Aborting that upgrade also aborts this one."
         elif waits is not None:
-            said = text("{} goes to {} by itself", cluster.name, there)
+            said = text("{} will be upgraded to {} automatically", cluster.name, there)
             opens = path.look_at if "window_opens" in waits.evidence else None
-            detail = text("{}It waits for {}.", so_far, message(waits.reason))
+            detail = text("{}Waiting for {}.", so_far, message(waits.reason))
             if opens is not None:
                 at = at_time(opens, standing.now)
-                detail = text("{}Its maintenance window opens {}. Then it takes its snapshot.", so_far, at)
+                detail = text("{}Its maintenance window opens {}. The snapshot is taken then.", so_far, at)
         return Summary(
             State.WAITING, said, detail, facts=(must_act(standing, may_act=may_act), users(standing), version)
         )
     facts = (
-        must_act(standing, may_act=may_act, answer="Yes", why="Take as long as you like"),
+        must_act(standing, may_act=may_act, answer="Yes", why="The upgrade can wait indefinitely"),
         users(standing),
         version,
     )
@@ -265,32 +272,32 @@ def path_summary(
     summary = Summary(State.NEEDS_OPERATOR, "", actions=(retry,), facts=facts)
     assert waits is not None, "it is blocked"
     if path.begun and cluster.kept is not None:
-        said = text("{} waits for {}: it goes on to {} once this step is finalized", cluster.name, you, there)
+        said = text("{} is waiting for {}: finalize this hop to continue to {}", cluster.name, you, there)
         return replace(summary, sentence=said, detail=f"{so_far}A rollback ends the whole upgrade path.", actions=())
     findings = waits.evidence.get("findings")
     found = findings if isinstance(findings, list) else []
     if too_old(standing) and not path.reindex:
         indices = count(old_indices or len(found), "index is", "indices are")
         who, can = (
-            ("you", "Shardlift can") if may_rebuild else ("an administrator", "An administrator can let Shardlift")
+            ("you", "Shardlift can") if may_rebuild else ("an administrator", "An administrator can have Shardlift")
         )
         ask = must_act(standing, may_act=may_act, answer="Yes", why="Ask an administrator")
         how = command(
             "shardlift reindex {} --for {}", cluster.name, goal.reference if goal else path.hops[path.begun].image_id
         )
-        rebuild = Action(ActionKind.REBUILD_FOR_PATH, "Rebuild them and go on", how, main=True, cluster_id=cluster.id)
+        rebuild = Action(ActionKind.REBUILD_FOR_PATH, "Rebuild and continue", how, main=True, cluster_id=cluster.id)
         return replace(
             summary,
-            sentence=text("{} waits for {}: {} too old for {}", cluster.name, who, indices, there),
-            detail=f"{so_far}{can} rebuild these indices now. The upgrade then goes on by itself.",
+            sentence=text("{} is waiting for {}: {} too old for {}", cluster.name, who, indices, there),
+            detail=f"{so_far}{can} rebuild these indices now. The upgrade then continues automatically.",
             actions=(rebuild,) if may_rebuild else (),
             facts=facts if may_rebuild else (ask, *facts[1:]),
         )
-    again = text("Shardlift tries again {}.", at_time(path.look_at, standing.now)) if path.look_at else ""
+    again = text("Shardlift will retry {}.", at_time(path.look_at, standing.now)) if path.look_at else ""
     todo = tuple(create_finding_step(one) for one in found)
     return replace(
         summary,
-        sentence=text("{} waits for {}: it cannot go to {} yet", cluster.name, you, there),
+        sentence=text("{} is waiting for {}: it cannot be upgraded to {} yet", cluster.name, you, there),
         detail=text("{}{}{}", so_far, "" if found else text("{} ", message(sentence(waits.reason))), again),
         steps=todo[:_TODO_MAX],
     )

@@ -43,7 +43,7 @@ def standing_of(job: Job, operation: Operation) -> Summary:
     if order.outcome is not None:
         return comparison_summary(name, order, order.outcome)
     if error is not None:
-        said = text("The comparison of {} has ended without a verdict", name)
+        said = text("The comparison of {} ended without a result", name)
         return Summary(
             State.UNKNOWN, said, message(f"{sentence(error.message)} {sentence(error.remedy or 'try again')}")
         )
@@ -51,8 +51,10 @@ def standing_of(job: Job, operation: Operation) -> Summary:
     done = next((f": {number:,} {unit}" for number, unit in counts if number), "")
     stage = "deleting the sandbox" if job.aborting else f"{operation.stage}{done}"
     unread = (_left_out("Skipped queries", order.unread, "line "),) if order.unread else ()
-    said = text("Shardlift compares the answers of {} with {}", name, release_name(order.target))
-    return Summary(State.RUNNING, said, f"{sentence(stage)} It goes on if you leave this page.", facts=unread)
+    said = text("Comparing the query results of {} with {}", name, release_name(order.target))
+    return Summary(
+        State.RUNNING, said, f"{sentence(stage)} The comparison continues if you leave this page.", facts=unread
+    )
 
 
 def comparison_summary(name: str, comparison: Comparison, outcome: Outcome) -> Summary:
@@ -107,9 +109,9 @@ def _facts(comparison: Comparison, outcome: Outcome) -> Iterator[Fact]:
         copied = [one for one in outcome.copied if one.snapshot == snapshot]
         what = f"{some([one.index for one in copied])}: {sum(one.documents for one in copied):,} documents"
         if snapshot:
-            yield Fact(f"From {snapshot}", what, "So this snapshot restores them")
+            yield Fact(f"From {snapshot}", what, "This also verifies that the snapshot can be restored")
         else:
-            yield Fact("As a sample", what, "A sample has no files of older versions")
+            yield Fact("Sample", what, "A sample contains no segments from older versions")
     if outcome.notes:
         yield Fact("Note", message(". ".join(outcome.notes[:_SHOWN])), warns=True)
     if outcome.indices_left_out:
@@ -170,6 +172,8 @@ def last_comparison(cluster: Cluster, goal: Image, jobs: Sequence[Job], now: dat
             verdict += f"; generated queries show {count(changes, 'engine change')}" * bool(changes)
             answer = sentence(verdict).removesuffix(".")
             if is_fine and (outcome.ok or outcome.compared.keys() != {Origin.MADE}):
-                return Fact("Answers", answer, age)
-            return Fact("Answers", answer, joined((text("{}.", age), message(f"Again: `{again}`"))), warns=True)
-    return Fact("Answers", "Not compared", message(f"`{again}` tries your data and queries with it"))
+                return Fact("Query results", answer, age)
+            return Fact(
+                "Query results", answer, joined((text("{}.", age), message(f"Run again: `{again}`"))), warns=True
+            )
+    return Fact("Query results", "Not compared", message(f"Run `{again}` to test your data and queries with it"))

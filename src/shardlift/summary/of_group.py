@@ -44,14 +44,14 @@ def checked_line(one: Checked, *, snapshot: bool = False) -> Line:
         return Line(cluster, State.NEEDS_OPERATOR, _first(cluster, blocks), "Fix first:")
     besides = joined((_hops(one), _downtime(one), "" if snapshot else _way_back(one.hops[0].check.snapshots)))
     if to_mind := [*(found for found in to_know if found["rule"] == NODE_DOWN), *to_mind]:
-        return Line(cluster, State.NEEDS_OPERATOR, joined((_first(cluster, to_mind), besides)), "Mind:")
-    said = f"Nothing to fix; {count(len(to_know), 'thing')} to know." if to_know else "Nothing to fix."
+        return Line(cluster, State.NEEDS_OPERATOR, joined((_first(cluster, to_mind), besides)), "Host issue:")
+    said = f"No blocking issues; {count(len(to_know), 'warning')}." if to_know else "No issues."
     return Line(cluster, State.OK, joined((said, besides)))
 
 
 def _first(cluster: Cluster, found: Sequence[Found]) -> str:
     subject = "" if found[0]["subject"] == cluster.name else f"{found[0]['subject']}: "
-    more = f"; and {count(len(found) - 1, 'more thing')}" if len(found) > 1 else ""
+    more = f"; and {count(len(found) - 1, 'more issue')}" if len(found) > 1 else ""
     return message(f"{subject}{found[0]['reason']}{more}.")
 
 
@@ -59,7 +59,7 @@ def _hops(one: Checked) -> str:
     if len(one.hops) == 1:
         return ""
     old = len({name for hop in one.hops for name in hop.hop.rebuild})
-    rebuilt = f"; {count(old, 'index', 'indices')} must be rebuilt on the way" if old else ""
+    rebuilt = f"; {count(old, 'index', 'indices')} must be rebuilt between hops" if old else ""
     return f"It takes {len(one.hops)} hops, through {', '.join(hop.hop.source for hop in one.hops[1:])}{rebuilt}."
 
 
@@ -69,18 +69,18 @@ def _downtime(one: Checked) -> str:
         return ""
     if check.way_back is not WayBack.ROLLBACK:
         return "All nodes stop together, and there is no rollback."
-    waits = "; each hop waits for that" if len(one.hops) > 1 else ""
+    waits = "; each hop must be finalized" if len(one.hops) > 1 else ""
     return f"All nodes stop together. You can roll back until you finalize{waits}."
 
 
 def _way_back(saved: LastSnapshots | None) -> str:
     if saved is None or saved.missing is None:
-        return "Nobody knows whether it has a snapshot."
+        return "Its snapshot status is unknown."
     if not saved.missing:
         return ""
     if len(saved.missing) == saved.indices:
         return "No index is in a snapshot."
-    return f"No snapshot has {len(saved.missing)} of its {saved.indices} indices."
+    return f"Not in any snapshot: {len(saved.missing)} of its {saved.indices} indices."
 
 
 def verdict(found: Sequence[Checked], *, snapshot: bool = False) -> Summary:
@@ -88,19 +88,17 @@ def verdict(found: Sequence[Checked], *, snapshot: bool = False) -> Summary:
     ready = [one for one in found if one.ready]
     goal = _goal([one.hops[-1].hop.image for one in found if one.hops])
     unsaved = 0 if snapshot else sum(bool(_way_back(one.hops[0].check.snapshots)) for one in ready)
-    risk = f"{count(unsaved, 'cluster has', 'clusters have')} no complete snapshot, which is the last way back." * (
-        unsaved > 0
-    )
+    risk = f"{count(unsaved, 'cluster has', 'clusters have')} no complete snapshot to fall back on." * (unsaved > 0)
     return Summary(
         State.OK if len(ready) == len(found) else State.NEEDS_OPERATOR,
-        f"{len(ready)} of {count(len(found), 'cluster')} can go to {goal} now",
-        joined(("Nothing has started.", risk)),
+        f"{len(ready)} of {count(len(found), 'cluster')} can be upgraded to {goal} now",
+        joined(("Nothing was started.", risk)),
     )
 
 
 def _goal(images: Sequence[Image | None]) -> str:
     names = {release(one.engine, one.version) for one in images if one is not None}
-    return names.pop() if len(names) == 1 else "the new release"
+    return names.pop() if len(names) == 1 else "the new version"
 
 
 def status_of(members: Sequence[Member]) -> UpgradePathStatus:
@@ -130,7 +128,7 @@ def _line(one: Member, standing: Standing | None, goal: str, *, may_act: bool) -
     if path.status is UpgradePathStatus.SUCCESS or arrived:
         return Line(cluster, State.OK, f"Upgraded to {goal}")
     if standing is None or standing.is_idle:
-        return Line(cluster, State.UNKNOWN, "Its upgrade was ended" if path.begun else "Left as it was")
+        return Line(cluster, State.UNKNOWN, "Upgrade aborted" if path.begun else "Unchanged")
     strong, words = brief(standing, may_act=may_act)
     return Line(cluster, standing.state, words, strong)
 
@@ -143,10 +141,12 @@ def _summary(lines: Sequence[Line], goal: str, you: str) -> Summary:
         who = {1: text("{} is", lines[0].cluster.name), 2: "Both clusters are"}.get(done, f"All {done} clusters are")
         return Summary(State.OK, text("{} upgraded to {}", who, goal))
     if not left:
-        return Summary(State.UNKNOWN, f"The group was ended: {so_far}")
-    first, others = left[0], count(len(left) - 1, "cluster waits", "clusters wait")
-    detail = joined((f"{others} for its success." * (len(left) > 1), f"{so_far}." * (done > 0)))
+        return Summary(State.UNKNOWN, f"The group was aborted: {so_far}")
+    first, others = left[0], count(len(left) - 1, "cluster is waiting", "clusters are waiting")
+    detail = joined((f"{others} for it to succeed." * (len(left) > 1), f"{so_far}." * (done > 0)))
     if first.state in {State.TROUBLE, State.NEEDS_OPERATOR}:
-        return Summary(first.state, text("{} needs {} on its way to {}", first.cluster.name, you, goal), detail)
-    verb = "goes" if first.state is State.RUNNING else "is about to go"
+        return Summary(
+            first.state, text("{} is waiting for {} during its upgrade to {}", first.cluster.name, you, goal), detail
+        )
+    verb = "is being upgraded" if first.state is State.RUNNING else "is about to be upgraded"
     return Summary(first.state, text("{} {} to {}", first.cluster.name, verb, goal), detail)

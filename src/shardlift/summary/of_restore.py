@@ -40,12 +40,16 @@ def of_restore(
     part = done_bytes / total_bytes if total_bytes else (shards - left) / max(shards, 1)
     what = f"{counted(len(indices), 'index', 'indices')} from the snapshot {named(snapshot)}"
     if any(one.left > one.failed for one in indices):
-        return RestoreWords("running", f"{cluster} restores {what}.", amount, part)
+        return RestoreWords("running", f"{cluster} is restoring {what}.", amount, part)
     if not failed:
-        return RestoreWords("ok", f"{cluster} has restored {what}.", amount, 1)
+        return RestoreWords("ok", f"Restored {what} into {cluster}.", amount, 1)
     lost = some([named(one.index) for one in failed])
     said = next((one.problem for one in failed if one.problem), "")
-    cause = f"The engine says: {said.rstrip('.')}." if said else "No node may take their shards: see disks and filters."
+    cause = (
+        f"The engine reports: {said.rstrip('.')}."
+        if said
+        else "No node can hold their shards: check the disks and allocation filters."
+    )
     return RestoreWords(
         "trouble",
         f"{cluster} could not restore {lost} from the snapshot {named(snapshot)}.",

@@ -8,7 +8,7 @@ from datetime import timedelta
 
 from shardlift.hosts.kinds import kind_of
 from shardlift.model import StepRow, StepStatus, SubStep, Task, TaskKind, Wait, WaitAction, paused
-from shardlift.model.downtime import back_at, down_since, downtime_s, left_down
+from shardlift.model.downtime import down_since, downtime_s, left_down
 from shardlift.model.task import NEW_IMAGE
 from shardlift.model.time_series import Served
 from shardlift.planning.estimates.bytes_moved import bytes_left, bytes_moved, bytes_per_s, evacuations
@@ -17,6 +17,7 @@ from shardlift.summary.data import Action, ActionKind, AuditRecord, Fact, State,
 from shardlift.summary.facts import must_act, releases, users, version
 from shardlift.summary.failure import around_cause, cause_of, log_of, what_failed, whole_cause
 from shardlift.summary.kept_files import why_returned
+from shardlift.summary.modes import RollingWording, choose_wording
 from shardlift.summary.of_cluster import check_upgrade, create_finding_step
 from shardlift.summary.of_undone import undone_summary
 from shardlift.summary.pace import usual_s
@@ -33,7 +34,6 @@ from shardlift.summary.wording import (
     ms,
     named,
     part_of,
-    release,
     roughly,
     sentence,
     size,
@@ -45,17 +45,6 @@ from shardlift.summary.wording import (
 from shardlift.text.printed import command
 from shardlift.text.remedy import read_remedy
 
-_VERBS = {
-    TaskKind.UPGRADING: "upgrades",
-    TaskKind.AZ_MIGRATION: "moves",
-    TaskKind.REPLACING: "replaces",
-    TaskKind.REBOOTING: "restarts",
-}
-_RESULTS = {
-    TaskKind.AZ_MIGRATION: "has moved {}",
-    TaskKind.REPLACING: "has replaced {}",
-    TaskKind.REBOOTING: "has restarted {}",
-}
 _HOSTS_MAX, _LATE_S = 3, 60
 
 
@@ -84,45 +73,17 @@ def back_soon(standing: Standing) -> str:
     left_s = task.plan.downtime_s - (standing.now - (down_since(task) or standing.now)).total_seconds()
     if left_s > 0:
         return text(", and should be back in {}", about(left_s))
-    return text(", but {} longer than expected", roughly(-left_s)) if -left_s >= _LATE_S else ""
-
-
-def result_of(standing: Standing) -> str:
-    """Return what a success has achieved. It continues the name of the cluster."""
-    task, target = standing.task, standing.target
-    assert task is not None, "the caller has looked"
-    new = "the new release" if target is None else release(target.engine, target.version)
-    upgraded = f"{'went to' if standing.superseded else 'runs'} {new}"
-    if task.kind is TaskKind.REJECTING:
-        return f"has returned the canary {task.total[0]} to {new}"
-    if task.kind is TaskKind.ROLLING_BACK:
-        return f"returned to {new}" if standing.superseded else f"runs {new} again"
-    zones = sorted({node.to_zone for node in task.plan.nodes if node.to_zone})
-    where = f" to {'zone' if len(zones) == 1 else 'the zones'} {', '.join(zones)}" if zones else ""
-    return _RESULTS.get(task.kind, upgraded).format(count(len(task.total), "node")) + where
-
-
-def at_work(standing: Standing) -> str:
-    """Return `upgrades node 2 of 3`."""
-    assert standing.task is not None, "the caller has looked"
-    total = len(standing.task.total)
-    if standing.task.kind is TaskKind.REJECTING:
-        return f"returns the canary {standing.task.total[0]} to its old version"
-    if standing.task.plan.downtime:
-        return (
-            f"{'is back, and finishes' if back_at(standing.task) else 'gets ready for'} its {NOUNS[standing.task.kind]}"
-        )
-    return f"{_VERBS[standing.task.kind]} node {min(len(standing.done) + 1, total)} of {total}"
+    return text(", but is taking {} longer than expected", roughly(-left_s)) if -left_s >= _LATE_S else ""
 
 
 def doing(row: StepRow, new: str = "") -> str:
-    """Return what a node does in this sub-step. `new`: the release that it gets."""
+    """Return what a node is doing in this sub-step. `new`: its target version."""
     return (
-        "gets ready" if row.order < SubStep.NODE_SHUTDOWN
-        else "stops" if row.order == SubStep.NODE_SHUTDOWN
-        else f"is away{new and ', and gets '}{new}" if row.order < SubStep.NODE_START
-        else f"starts{new and ' with '}{new}" if row.order == SubStep.NODE_START
-        else "catches up"
+        "preparing" if row.order < SubStep.NODE_SHUTDOWN
+        else "stopping" if row.order == SubStep.NODE_SHUTDOWN
+        else f"down{new and ', installing '}{new}" if row.order < SubStep.NODE_START
+        else f"starting{new and ' with '}{new}" if row.order == SubStep.NODE_START
+        else "recovering"
     )  # fmt: skip
 
 
@@ -156,8 +117,11 @@ class _Teller:
 
     @property
     def _target(self) -> str:
-        target = self.standing.target
-        return "the new release" if target is None else release(target.engine, target.version)
+        return self._wording.target
+
+    @property
+    def _wording(self) -> RollingWording:
+        return choose_wording(self.standing, self.task)
 
     @property
     def _left(self) -> int:
@@ -184,7 +148,7 @@ class _Teller:
 
     def _after(self, label: str, why: str) -> Fact:
         eta = self.standing.eta
-        return Fact(label, text("{} of work", about(eta.left_s)), why) if eta else Fact(label, why)
+        return Fact(label, text("{} remaining", about(eta.left_s)), why) if eta else Fact(label, why)
 
     # it works
 
@@ -192,38 +156,38 @@ class _Teller:
         waits = self.task.waits
         assert waits is not None, "that is this phase"
         hosts = found if isinstance(found := waits.evidence.get("hosts"), dict) else {}
-        busy = [text("the host of {} {}", named(node), what) for node, what in list(hosts.items())[:_HOSTS_MAX]]
-        more = count(len(hosts) - len(busy), "more host works", "more hosts work") if len(hosts) > len(busy) else ""
-        now = text("Now {}.", joined((*busy, more), "; ")) if hosts else message(f"It waits for {waits.reason}.")
-        third = Fact("Nodes left", str(self._left), "None stops before all hosts are ready")
-        said = text("{} prepares its hosts for the {}", self._name, self._noun)
+        busy = [text("{}: {}", named(node), what) for node, what in list(hosts.items())[:_HOSTS_MAX]]
+        more = count(len(hosts) - len(busy), "more host") if len(hosts) > len(busy) else ""
+        now = text("{}.", joined((*busy, more), "; ")) if hosts else message(f"Waiting for {waits.reason}.")
+        third = Fact("Nodes remaining", str(self._left), "No node stops until all hosts are ready")
+        said = text("{}: preparing the hosts for the {}", self._name, self._noun)
         return self._summary(said, now, third, self._action(ActionKind.PAUSE))
 
     def runs(self) -> Summary:
         standing = self.standing
-        if self.task.plan.downtime:
+        if not self._wording.is_node_by_node:
             return self._runs_together()
         if self.task.rejected:
-            said = text("{} ends its upgrade, and takes the canary {} back", self._name, some(self.task.current))
-            return self._summary(said, "", Fact("Then", "It joins empty", "with its old version"))
-        said = text("{} {}", self._name, at_work(standing))
+            said = text("{}: ending the upgrade and reverting the canary {}", self._name, some(self.task.current))
+            return self._summary(said, "", Fact("Next", "It rejoins empty", "with its old version"))
+        said = text("{}: {}", self._name, self._wording.activity)
         if (left_s := ends_in_s(standing)) is not None:
             end = when(standing.now + timedelta(seconds=left_s), standing.now)
-            said = text("{}, and is done in {} ({})", said, about(left_s), end)
+            said = text("{}, {} remaining ({})", said, about(left_s), end)
         elif (moving_s := self._moving_s()) is not None:
-            said = text("{}. Its data alone needs {} more", said, about(moving_s))
+            said = text("{}. Relocating its data will take {}", said, about(moving_s))
         asks = self.task.policy.canary and not self.task.approved
-        why = "But soon: the canary will wait for approval" if asks else ""
-        pause = () if self.task.kind is TaskKind.REJECTING else (self._action(ActionKind.PAUSE),)
+        why = "The canary will need approval soon" if asks else ""
+        pause = (self._action(ActionKind.PAUSE),) if self._wording.can_pause else ()
         return self._summary(said, self._now(), self._progress(), *pause, why=why)
 
     def _runs_together(self) -> Summary:
         """Nobody can pause it, because no node comes after this batch."""
         standing, task = self.standing, self.task
-        said = text("{} {}", self._name, at_work(standing))
+        said = text("{}: {}", self._name, self._wording.activity)
         if standing.in_downtime:
             to = f" to {self._target}" if task.kind in NEW_IMAGE else ""
-            said = text("{} is down as planned for its {}{}{}", self._name, self._noun, to, back_soon(standing))
+            said = text("{} is down as planned for the {}{}{}", self._name, self._noun, to, back_soon(standing))
         expected = "" if task.plan.downtime_s is None else text("{} expected", span(task.plan.downtime_s))
         since, took_s = down_since(task), downtime_s(task, standing.undone)
         so_far = "Not yet" if since is None else text("Since {}", when(since, standing.now))
@@ -237,46 +201,47 @@ class _Teller:
     def _now(self) -> str:
         rows = [row for row in self.task.steps if row.status is StepStatus.RUNNING]
         if not rows:
-            return (
-                "Shardlift prepares the next step." if self.task.plan.downtime else "Shardlift prepares the next node."
-            )
+            return "Preparing the next step."
         row = rows[0]
-        waits = text(" It waits for {}.", message(row.waits.reason)) if row.waits is not None else ""
+        waits = text(" Waiting for {}.", message(row.waits.reason)) if row.waits is not None else ""
         if row.work_done:
-            return text("All nodes are done, and Shardlift restores its settings.{}", waits)
+            return text("All nodes are done. Restoring the cluster settings.{}", waits)
         moved, left = next(((gone, left) for one, gone, left in evacuations(self.task) if one is row), (0, 0))
         if left:
             so_far = part_of(moved, moved + left)
-            return text("Now {} gives its data to the others: {}. It still answers.", named(row.node), so_far)
+            return text("Evacuating {}: {}. The node is still serving requests.", named(row.node), so_far)
         does = doing(row, self._target if self.task.kind in NEW_IMAGE else "")
-        more = f", as {count(len(rows) - 1, 'other node does', 'other nodes do')}" if len(rows) > 1 else ""
-        return text("Now {} {}{}.{}", named(row.node), does, more, waits)
+        more = f", along with {count(len(rows) - 1, 'other node')}" if len(rows) > 1 else ""
+        return text("{} is {}{}.{}", named(row.node), does, more, waits)
 
     def _progress(self) -> Fact:
         task, now = self.task, self.standing.now
         if left := bytes_left(task):
             speed = bytes_per_s(task, now)
-            pace = text(", at {} a second", size(speed)) if speed else ""
-            return Fact("Data moved", size(bytes_moved(task)), text("{} are left{}", size(left), pace))
+            pace = text(", at {}/s", size(speed)) if speed else ""
+            return Fact("Data moved", size(bytes_moved(task)), text("{} remaining{}", size(left), pace))
         each_s, done = usual_s(task, self.standing.done, now), count(len(self.standing.done), "node")
         if each_s is None or task.begun_at is None:
-            return Fact("Pace", "Not known yet", "The first node shows it")
-        return Fact("Pace", text("{} a node", span(each_s)), text("{} since {}", done, when(task.begun_at, now)))
+            return Fact("Speed", "Unknown", "Available after the first node")
+        return Fact("Speed", text("{} per node", span(each_s)), text("{} since {}", done, when(task.begun_at, now)))
 
     def pauses(self) -> Summary:
         by, current = self._by("pause"), self.task.current
         where = text("after {}", some(current)) if current else "before the next node"
-        said = text("{} pauses {}, as {} asked", self._name, where, by.who if by else "someone")
-        third = Fact("Then", "It waits", "until someone resumes it")
+        said = text("{} will pause {}, as requested by {}", self._name, where, by.who if by else "an operator")
+        third = Fact("Next", "Paused", "until it is resumed")
         return self._summary(said, self._now(), third, self._action(ActionKind.RESUME))
 
     def ends(self) -> Summary:
         by = self._by("abort")
         said = text(
-            "{} ends its {} at the next safe point, as {} asked", self._name, self._noun, by.who if by else "someone"
+            "{}: aborting the {} at the next safe point, as requested by {}",
+            self._name,
+            self._noun,
+            by.who if by else "an operator",
         )
-        now = self._now() if self.task.current else "No node is in work."
-        return self._summary(said, now, Fact("Then", "Shardlift restores all settings"))
+        now = self._now() if self.task.current else "No node is in progress."
+        return self._summary(said, now, Fact("Next", "Shardlift restores all settings"))
 
     @property
     def _noun(self) -> str:
@@ -286,24 +251,24 @@ class _Teller:
 
     @property
     def _goes_on(self) -> str:
-        return "continues" if self.task.begun_at else "begins"
+        return "continue" if self.task.begun_at else "start"
 
     def window(self) -> Summary:
         task, now = self.task, self.standing.now
         opens = at_time(at, now) if (at := self.standing.opens_at) else "later"
         hours = " or ".join(map(str, task.policy.windows))
-        third = Fact("Nodes left", str(self._left), "Each begins only in a maintenance window")
+        third = Fact("Nodes remaining", str(self._left), "Each starts only during a maintenance window")
         return self._summary(
-            text("{} {} by itself {}", self._name, self._goes_on, opens),
-            f"It waits for its maintenance window: {hours}.",
+            text("{} will {} automatically {}", self._name, self._goes_on, opens),
+            f"Waiting for its maintenance window: {hours}.",
             third,
         )
 
     def limits(self) -> Summary:
         gates = self.task.policy.gates
-        third = Fact("If that lasts", "It pauses", text("after {}", roughly(gates.wait_timeout_s)) if gates else "")
+        third = Fact("Timeout", "The task pauses", text("after {}", roughly(gates.wait_timeout_s)) if gates else "")
         return self._summary(
-            text("{} {} by itself when its gates open", self._name, self._goes_on), self._over_limits(), third
+            text("{} will {} automatically when its gates open", self._name, self._goes_on), self._over_limits(), third
         )
 
     def _over_limits(self) -> str:
@@ -312,17 +277,17 @@ class _Teller:
 
     def queue(self) -> Summary:
         before = count(self.task.queue_position or 1, "cluster")
-        third = Fact("Its turn", f"After {before}", "SHARDLIFT_PROJECT_CLUSTERS_MAX says how many work at once")
-        return self._summary(text("{} {} by itself when it is its turn", self._name, self._goes_on), "", third)
+        third = Fact("Queue", f"After {before}", "SHARDLIFT_PROJECT_CLUSTERS_MAX limits concurrent tasks")
+        return self._summary(text("{} is queued, and will {} automatically", self._name, self._goes_on), "", third)
 
     def unreached(self) -> Summary:
         assert self.task.between_nodes is not None, "that is this phase"
-        reason = message(f"It waits for {self.task.between_nodes.reason}.")
-        said = text("{} waits, because Shardlift cannot reach it or one of its hosts", self._name)
-        act, why = "If that lasts", "Shardlift tries again by itself"
+        reason = message(f"Waiting for {self.task.between_nodes.reason}.")
+        said = text("{} is waiting, because the cluster or one of its hosts is unreachable", self._name)
+        act, why = "If this persists", "Shardlift retries automatically"
         if self.standing.in_downtime:
             act, why = "Yes", "The cluster stays down until then"
-        return self._summary(said, reason, Fact("Nodes left", str(self._left)), act=act, why=why)
+        return self._summary(said, reason, Fact("Nodes remaining", str(self._left)), act=act, why=why)
 
     # it waits for a person
 
@@ -333,23 +298,22 @@ class _Teller:
         evidence = {} if self.task.waits is None else self.task.waits.evidence
         empty = evidence.get("copies_held") == 0
         detail = text(
-            "{} It has waited since {}.",
-            "It holds no data yet, so an error there harms nothing." if empty else "It takes no shards until then.",
+            "{} It has been waiting since {}.",
+            "It holds no data yet, so no data is at risk." if empty else "It receives no shards until then.",
             when(since, standing.now),
         )  # fmt: skip
-        then = count(self._left - 1, "node follows", "nodes follow")
+        then = count(self._left - 1, "more node")
         approve = self._action(ActionKind.APPROVE, text("Approve {}", named(node)), main=True)
-        third = self._after("After the approval", then)
-        whose = "your" if self.may_act else "an operator's"
-        said = text("{} waits for {} approval: the canary {} runs {}", self._name, whose, one, self._target)
+        third = self._after("After approval", then)
+        said = text("{} is waiting for approval: the canary {} is running {}", self._name, one, self._target)
         missing = str(evidence.get("missing_replicas", ""))
         if missing:
             detail = text("{} {}", detail, sentence(missing))
-        why = "Soon, because replicas are missing" if missing else "There is no hurry"
+        why = "Approve or reject the canary" + " soon, because replicas are missing" * bool(missing)
         actions = [approve]
         if self.task.waits is not None and WaitAction.REJECT in self.task.waits.actions and empty:
             actions.append(self._action(ActionKind.REJECT, text("Reject {}", one)))
-            detail = text("{} After a rejection it returns to its old version, and the upgrade ends.", detail)
+            detail = text("{} Rejecting it reverts it to its old version, and ends the upgrade.", detail)
         return self._summary(said, detail, third, *actions, act="Yes", why=why)
 
     def by_hand(self) -> Summary:
@@ -357,25 +321,25 @@ class _Teller:
         assert waits is not None, "that is this phase"
         node, todo = str(waits.evidence.get("node", "")), read_remedy(waits.evidence, "todo")
         one, commands = named(node), todo.commands
-        third = Fact("Then", "Shardlift continues by itself", text("as soon as {} is back", one))
-        asks = f"{self._name} waits for {self._you}"
+        third = Fact("Next", "Shardlift continues automatically", text("when {} has rejoined", one))
+        asks = f"{self._name} is waiting for {self._you}"
         if not todo:  # something has gone wrong on the hosts
             problem = str(waits.evidence.get("problem", ""))
             said = text("{}: {}", asks, message(cut(problem))) if problem else asks
-            detail = message(sentence(problem or f"It waits for {waits.reason}"))
-            return self._summary(said, detail, third, act="Yes", why="Now")
+            detail = message(sentence(problem or f"Waiting for {waits.reason}"))
+            return self._summary(said, detail, third, act="Yes", why="Immediately")
         words = todo if len(commands) != 1 else todo.replace(f"`{commands[0]}`", "the command below")
         came_back = "came_back_as" in waits.evidence
         if away_nodes(self.task).get(node) is not Absence.DUE and not came_back:
             said, again = (
-                text("{} waits until {} is back", self._name, one),
-                f"If the work there has broken off, {words}.",
+                text("{} is waiting for {} to rejoin", self._name, one),
+                f"If the work on its host was interrupted, {words}.",
             )
-            summary = self._summary(said, message(again), third, act="Only if it does not come back")
+            summary = self._summary(said, message(again), third, act="Only if it does not rejoin")
             return replace(summary, commands=commands)
-        words = f"it has come back with its old release: {words}" if came_back else words
-        said = text("{}: {} on {}", asks, "run this" if commands else "work", one)
-        why = text("No hurry: {} works until it is stopped", one)
+        words = f"it rejoined with its old version: {words}" if came_back else words
+        said = text("{}: {} on {}", asks, "run this command" if commands else "complete this step", one)
+        why = text("{} keeps serving requests until you stop it", one)
         summary = self._summary(
             said, message(sentence(words)), third, self._action(ActionKind.PAUSE), act="Yes", why=why
         )
@@ -386,38 +350,40 @@ class _Teller:
         where = f"after node {done} of {len(self.task.total)}" if done else "before its first node"
         where = text("at {}", some(self.task.current)) if self.task.current else where
         said = text(
-            "{} is paused {}, until {} it", self._name, where, "you resume" if self.may_act else "an operator resumes"
+            "{} is paused {} until {} it", self._name, where, "you resume" if self.may_act else "an operator resumes"
         )
-        reason = message(f"It waits for {self.task.waits.reason}.") if self.task.waits else ""
+        reason = message(f"Waiting for {self.task.waits.reason}.") if self.task.waits else ""
         asked = by is not None and self.task.waits == paused(self.task.id)  # not by limits, nor by a restored backup
         who = text("{} paused it {}.", by.who, at_time(by.at, self.standing.now)) if by and asked else reason
-        mixed = ", and two versions run side by side" if self.standing.is_mixed else ""
-        meanwhile = f"Until then, rebalancing stays off{mixed}." if self.task.begun_at else ""
+        mixed = ", and the cluster runs two versions" if self.standing.is_mixed else ""
+        meanwhile = f"Until then, rebalancing stays disabled{mixed}." if self.task.begun_at else ""
         detail = joined((self._over_limits() or who, meanwhile))
-        third = self._after("After that", f"{count(self._left, 'node is', 'nodes are')} left")
+        third = self._after("After resuming", count(self._left, "more node"))
         resume = self._action(ActionKind.RESUME, main=True)
-        return self._summary(said, detail, third, resume, act="Yes", why="It does not go on by itself")
+        return self._summary(said, detail, third, resume, act="Yes", why="The task does not continue automatically")
 
     def failed(self) -> Summary:
         standing, row = self.standing, self.standing.failure
         retry = self._action(ActionKind.RETRY, main=True)
-        third = Fact(
-            "After the retry", f"{count(self._left, 'node is', 'nodes are')} left", "It goes on where it has stopped"
-        )
+        third = Fact("After a retry", f"{count(self._left, 'node')} remaining", "It continues where it stopped")
         if row is None:
-            said = text("{}: the {} has failed. {}", self._name, self._noun, message(cut(self.task.fail_message or "")))
+            said = text("{}: the {} failed. {}", self._name, self._noun, message(cut(self.task.fail_message or "")))
             return self._summary(said, "", third, retry, act="Yes")
         one, cause, log = named(row.node), cause_of(row), log_of(row)
         said = text("{}: {} {}. {}", self._name, one, what_failed(row), message(sentence(cause).removesuffix(".")))
         runs = next((node.version for node in standing.seen.nodes if node.name == row.node), None)
         state = (
-            text("{} is down.", one) if row.node in standing.down else text("{} runs {}.", one, runs) if runs else ""
+            text("{} is down.", one)
+            if row.node in standing.down
+            else text("{} is running {}.", one, runs)
+            if runs
+            else ""
         )
         if standing.seen.health is None and left_down(self.task) and (since := down_since(self.task)):
-            state = text("Its downtime began {}, and has not ended.", at_time(since, standing.now))
+            state = text("The cluster went down {}, and is still down.", at_time(since, standing.now))
         detail = text("The {} has stopped. {}", self._noun, state)
-        summary = self._summary(said, detail, third, act="Yes", why="It does not go on by itself")
-        todo = (*self._remedies(row), Step("Then let Shardlift try again", actions=(retry,)))
+        summary = self._summary(said, detail, third, act="Yes", why="The task does not continue automatically")
+        todo = (*self._remedies(row), Step("Then retry the task", actions=(retry,)))
         return replace(
             summary,
             steps=todo,
@@ -439,11 +405,12 @@ class _Teller:
         for at, one in enumerate(findings):
             if one.get("rule") in GATES:
                 todo[at] = replace(todo[at], title=_closed(one).removesuffix("."))
-        error, remedy = str(row.evidence.get("error", "")), str(row.evidence.get("remedy", "remove the cause"))
-        remedy = remedy.partition(" then retry")[0].rstrip(",;") if self.standing.undone_by else remedy
+        error, remedy = str(row.evidence.get("error", "")), str(row.evidence.get("remedy", "fix the cause"))
+        if self.standing.undone_by and "commands" not in row.evidence:  # a record of an earlier release
+            remedy = remedy.partition(" then retry")[0].rstrip(",;")
         error = "" if cause_of(row) == whole_cause(row) else error  # the sentence has a short cause already
         advice = message(" ".join(map(sentence, filter(None, (error, remedy)))))
-        return tuple(todo) or (Step("Remove the cause", advice, commands=read_remedy(row.evidence).commands),)
+        return tuple(todo) or (Step("Fix the cause", advice, commands=read_remedy(row.evidence).commands),)
 
     # it has ended
 
@@ -454,12 +421,12 @@ class _Teller:
     def stopped(self) -> Summary:
         standing, task, by = self.standing, self.task, self._by("abort")
         done = f"{len(standing.done)} of {count(len(task.total), 'node')}"
-        said = text("{}: the {} has ended after {}", self._name, self._noun, done)
-        ended = text("{} ended it {}.", by.who, at_time(by.at, standing.now)) if by else ""
+        said = text("{}: the {} ended after {}", self._name, self._noun, done)
+        ended = text("{} aborted it {}.", by.who, at_time(by.at, standing.now)) if by else ""
         row = standing.failure
         cause = text("{} had failed: {}", named(row.node), message(sentence(cause_of(row)))) if row else ""
-        now = "" if standing.superseded or standing.seen.health is None else f"Now {releases(standing)}."
-        label = "Upgrade the others" if standing.done else "Plan it again"
+        now = "" if standing.superseded or standing.seen.health is None else f"Currently, {releases(standing)}."
+        label = "Upgrade the remaining nodes" if standing.done else "Plan a new upgrade"
         rest = check_upgrade(standing.cluster, label, standing.reference or task.image_id)
         actions = (
             (rest,) if task.kind is TaskKind.UPGRADING and not (standing.superseded or standing.cluster.kept) else ()
@@ -473,42 +440,42 @@ class _Teller:
         task = self.task
         total, evacuated = bytes_moved(task), sum(gone for _, gone, _ in evacuations(task))
         if size(total) != size(evacuated):
-            first = text("{} were evacuated; the rest is", size(evacuated)) if evacuated else "All of it is"
+            first = text("{} evacuated; the rest is", size(evacuated)) if evacuated else "All of it is"
             return Fact("Data moved", size(total), text("{} recovery and rebalancing", first))
         speed = bytes_per_s(task, task.ended_at or self.standing.now)
-        return Fact("Data moved", size(total), text("at {} a second", size(speed)) if speed else "")
+        return Fact("Data moved", size(total), text("at {}/s", size(speed)) if speed else "")
 
     def done(self) -> Summary:
         standing, task, series = self.standing, self.task, self.standing.series
         nodes, total = count(len(task.total), "node"), series.total
-        result = result_of(standing)
+        result = self._wording.result
         down_s = downtime_s(task, standing.undone)
         refused = total.refused if total is not None and total != Served() and down_s is None else None
         result += "" if down_s is None else f". It was down for {span(down_s)}"
         if refused is not None and (refused or series.is_whole):
-            result += f". Nodes refused {count(refused, 'request')}" if refused else ". No request was refused"
+            result += f". Nodes rejected {count(refused, 'request')}" if refused else ". No requests were rejected"
         by, ended = next((one for one in reversed(self.records) if one.accepted), None), task.ended_at or standing.now
-        nobody = "An operator" if task.kind is TaskKind.REJECTING else "Shardlift"  # the upgrade has that record
-        who = by.who if by is not None and by.begins else nobody
+        who = by.who if by is not None and by.begins else self._wording.requester
         detail = text(
-            "{} started the {} {}. It ended {}.",
+            "{} started the {} {}. It finished {}.",
             who,
             self._noun,
             at_time(task.created_at, standing.now),
             at_time(ended, standing.now),
         )
         took_s = (ended - (task.begun_at or task.created_at)).total_seconds()
-        facts = [Fact("Time", span(took_s), nodes), self._moved() if down_s is None else Fact("Downtime", span(down_s))]
+        facts = [
+            Fact("Duration", span(took_s), nodes),
+            self._moved() if down_s is None else Fact("Downtime", span(down_s)),
+        ]
         slowest = series.slowest.load.search_ms if series.slowest and series.slowest.load else None
         if slowest is not None:
             level = series.before.search_ms if series.before else None
             facts.append(Fact("Slowest searches", ms(slowest), "" if level is None else text("{} before", ms(level))))
         if refused is not None:
-            how = "as far as nodes count them" if series.is_whole else "in the time that Shardlift has seen"
-            facts.append(Fact("Refused requests", f"{refused:,}", how))
-        if task.kind is TaskKind.ROLLING_BACK:
-            lost = why_returned(standing) if task.plan.automatic else "It has the data from before the upgrade."
-            detail = text("{} {}", lost, detail)
+            how = "as counted by the nodes" if series.is_whole else "during the monitored period"
+            facts.append(Fact("Rejected requests", f"{refused:,}", how))
+        detail = joined((self._wording.result_note, detail))
         if standing.trouble is not None:
             facts[2:] = (must_act(standing, may_act=self.may_act), users(standing))
         notes = message(f" Note: {task.fail_message}.") if task.fail_message else ""

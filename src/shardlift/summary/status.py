@@ -10,6 +10,7 @@ from shardlift.planning.estimates.bytes_moved import evacuations
 from shardlift.summary.data import AuditRecord, Fact, State
 from shardlift.summary.facts import users, version
 from shardlift.summary.kept_files import kept_fact
+from shardlift.summary.modes import choose_wording
 from shardlift.summary.of_task import doing
 from shardlift.summary.phase import Phase
 from shardlift.summary.standing import Standing
@@ -57,7 +58,7 @@ def facts(standing: Standing, records: Sequence[AuditRecord], *, of_task: bool) 
     elif standing.serves_without_data:
         yield from (Fact("health", "a node is running without its data"), Fact("clients", users(standing).why))
     elif standing.in_downtime:
-        yield from (Fact("health", "down as planned"), Fact("clients", "get no answer until the downtime ends"))
+        yield from (Fact("health", "down as planned"), Fact("clients", "get no response until the cluster is back"))
     if task is not None and (of_task or not standing.is_idle) and standing.phase not in _NO_TASK:
         first = next((one for one in reversed(records) if one.accepted), None)
         by = f" by {first.who}" if first is not None and first.begins else ""
@@ -123,14 +124,14 @@ def _work(standing: Standing, task: Task) -> dict[str, tuple[State | None, str]]
         elif task.status is not TaskStatus.RUNNING:
             found[name] = None, "not finished"
         elif name in canaries and standing.phase in {Phase.APPROVAL, Phase.PAUSED}:
-            found[name] = State.NEEDS_OPERATOR, "canary, takes no shards"
+            found[name] = State.NEEDS_OPERATOR, "canary, gets no shards"
         elif standing.phase is Phase.BY_HAND:
-            found[name] = State.NEEDS_OPERATOR, "waits for work on its host"
+            found[name] = State.NEEDS_OPERATOR, "waiting for work on its host"
         else:
-            found[name] = State.RUNNING, text("evacuates, {}", part_of(gone, gone + left)) if left else doing(row)
+            found[name] = State.RUNNING, text("evacuating, {}", part_of(gone, gone + left)) if left else doing(row)
     following = next((name for name in task.total if name not in found), None)
-    if following and task.status is TaskStatus.RUNNING and not task.plan.downtime:
-        found[following] = None, "goes next"
+    if following and task.status is TaskStatus.RUNNING and choose_wording(standing, task).is_node_by_node:
+        found[following] = None, "next"
     return found
 
 

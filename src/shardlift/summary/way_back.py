@@ -13,8 +13,8 @@ from shardlift.summary.wording import roughly, text
 from shardlift.text.readable import some
 from shardlift.work.checking.reports import CheckReport
 
-_WAY_BACK, _LATER = "Way back", "After that"
-_PRICE = "into a new cluster, without later writes"
+_WAY_BACK, _LATER = "Rollback", "After that"
+_PRICE = "into a new cluster; later writes are lost"
 
 
 def way_back(cluster: Cluster, hops: Sequence[CheckReport], now: datetime, *, snapshot: bool) -> tuple[Fact, ...]:
@@ -26,19 +26,25 @@ def way_back(cluster: Cluster, hops: Sequence[CheckReport], now: datetime, *, sn
 
 
 def _first(cluster: Cluster, hops: Sequence[CheckReport]) -> Fact | None:
-    check, each = hops[0], " of each hop" if len(hops) > 1 else ""
+    check, each = hops[0].with_downtime or hops[0], " for each hop" if len(hops) > 1 else ""
     if check.needs_downtime:
-        return Fact(_WAY_BACK, "Perhaps a rollback", "A check with a downtime says whether it is possible")
+        return Fact(_WAY_BACK, "Unknown", "Run the check with --downtime")
     if check.way_back is WayBack.ROLLBACK:
-        return Fact(_WAY_BACK, f"Rollback{each}, until you finalize", "It loses all writes since the nodes stopped")
+        each += " with --downtime," if hops[0].with_downtime else ""
+        return Fact(_WAY_BACK, f"Available{each} until you finalize", "It loses all writes since the nodes stopped")
     if check.way_back is WayBack.REJECT:
-        return Fact(_WAY_BACK, f"Reject the canary{each}, while it waits", "That loses nothing")
+        return Fact(_WAY_BACK, f"Reject the canary{each} before approving it", "No data is lost")
     if check.way_back is WayBack.NO_OLD_PACKAGE:
-        return Fact(_WAY_BACK, "None for the canary", "Its host cannot get the old package again", warns=True)
+        return Fact(_WAY_BACK, "Not available for the canary", "Its host cannot reinstall the old package", warns=True)
     if check.downtime:
-        return Fact(_WAY_BACK, "No rollback", "The hosts keep nothing of the old version", warns=True)
+        why = "The hosts cannot save rollback data" if cluster.id else "Adopt the cluster with host access to get one"
+        return Fact(_WAY_BACK, "Not available", why, warns=True)
     by_url = not cluster.id and all(node.image_id != check.image_id for node in cluster.nodes)
-    return Fact(_WAY_BACK, "Reject the canary, while it waits", "An adopted cluster has one") if by_url else None
+    return (
+        Fact(_WAY_BACK, "Reject the canary before approving it", "Adopt the cluster to use a canary")
+        if by_url
+        else None
+    )
 
 
 def from_snapshot(
@@ -48,14 +54,14 @@ def from_snapshot(
     if snapshot:
         return Fact(label, "A new snapshot", f"Restore it {_PRICE}")
     if saved is None or saved.missing is None:
-        return Fact(label, "Unknown", "Only a snapshot leads back, and Shardlift could not read them", warns=True)
+        return Fact(label, "Unknown", "It requires a snapshot, and Shardlift could not list them", warns=True)
     if not saved.indices:
-        return Fact(label, "Not needed", "There is no index")
+        return Fact(label, "Not needed", "There are no indices")
     if len(saved.missing) == saved.indices:
-        return Fact(label, "No snapshot", "So there is no way back", warns=True)
+        return Fact(label, "No snapshot", "The upgrade cannot be undone", warns=True)
     if saved.missing:
         verb = "is" if len(saved.missing) == 1 else "are"
-        why = f"{len(saved.missing):,} of {saved.indices:,} indices {verb} in no snapshot: {some(saved.missing)}"
+        why = f"{len(saved.missing):,} of {saved.indices:,} indices {verb} not in any snapshot: {some(saved.missing)}"
         return Fact(label, "Incomplete", why, warns=True)
     age = text(", up to {} old", roughly((now - saved.oldest_at).total_seconds())) if saved.oldest_at else ""
-    return Fact(label, text("Each index is in a snapshot{}", age), f"Restore it {_PRICE}")
+    return Fact(label, text("Every index is in a snapshot{}", age), f"Restore it {_PRICE}")

@@ -16,7 +16,7 @@ from shardlift.text.printed import printable
 ENGINES = {EngineKind.OPENSEARCH: "OpenSearch", EngineKind.ELASTICSEARCH: "Elasticsearch"}
 NOUNS = {
     TaskKind.UPGRADING: "upgrade",
-    TaskKind.AZ_MIGRATION: "change of zones",
+    TaskKind.AZ_MIGRATION: "zone change",
     TaskKind.REPLACING: "replacement",
     TaskKind.REBOOTING: "restart",
     TaskKind.ROLLING_BACK: "rollback",

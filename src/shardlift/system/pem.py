@@ -30,7 +30,7 @@ def pem_of(content: bytes, name: str = "FILE") -> str:
     if not blocks and content.startswith(_DER):  # also how the text of `openssl s_client -showcerts` can begin
         return _from_der(content, name)
     if not blocks:
-        raise ValueError("it has no line -----BEGIN CERTIFICATE-----")
+        raise ValueError("it has no -----BEGIN CERTIFICATE----- line")
     return "".join(blocks)
 
 
@@ -65,7 +65,7 @@ def _from_der(content: bytes, name: str) -> str:
     try:
         return "".join(map(_as_pem, pkcs7.load_der_pkcs7_certificates(content)))
     except ValueError:
-        raise ValueError("it is binary, but no certificate") from None
+        raise ValueError("it is binary, but not a certificate") from None
 
 
 def _as_pem(certificate: x509.Certificate) -> str:

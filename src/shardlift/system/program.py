@@ -56,7 +56,7 @@ async def run_program(
     begun_s = time.monotonic()
     with output.open("ab") as file:
         if not await _locked(file, begun_s + timeout_s):
-            return Ended(None, "an earlier run of the program still runs", time.monotonic() - begun_s)
+            return Ended(None, "an earlier run of the script is still in progress", time.monotonic() - begun_s)
         file.truncate(0)
         # Not asyncio's own process: that one would be killed with the event loop.
         process = subprocess.Popen(  # noqa: ASYNC220, S603  (it starts in milliseconds, and its owner named it)

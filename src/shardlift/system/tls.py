@@ -46,7 +46,7 @@ def server_files(settings: Settings) -> TlsFiles | None:
     for name, value in given.items():
         if not value:
             raise UsageError(
-                f"TLS needs a certificate and its private key, but {name} is not set",
+                f"TLS requires a certificate and its private key, but {name} is not set",
                 field=name,
                 value=value,
                 remedy=f"set {name} too, or remove the other setting to use plain HTTP",
@@ -60,7 +60,7 @@ def check_files(files: TlsFiles, host: str, now: datetime) -> tuple[str, ...]:
     key = _private_key(files.key)
     if _public(cert.public_key()) != _public(key.public_key()):
         raise UsageError(
-            f"the private key in {files.key} does not belong to the certificate in {files.cert}",
+            f"the private key in {files.key} does not match the certificate in {files.cert}",
             field=_KEY,
             value=str(files.key),
             remedy=f"set {_KEY} to the certificate's own key; the server's certificate must come first in its file",
@@ -68,16 +68,16 @@ def check_files(files: TlsFiles, host: str, now: datetime) -> tuple[str, ...]:
     doubts = []
     if now > cert.not_valid_after_utc:
         doubts.append(
-            f"the certificate expired at {cert.not_valid_after_utc:%Y-%m-%d %H:%M} UTC: clients will refuse it"
+            f"the certificate expired at {cert.not_valid_after_utc:%Y-%m-%d %H:%M} UTC: clients will reject it"
         )
     elif now > cert.not_valid_after_utc - _SOON:
         doubts.append(f"the certificate expires at {cert.not_valid_after_utc:%Y-%m-%d %H:%M} UTC")
     if now < cert.not_valid_before_utc:
         doubts.append(f"the certificate is not valid before {cert.not_valid_before_utc:%Y-%m-%d %H:%M} UTC")
     if host not in _ANY_ADDRESS and not _covers(cert, host):
-        doubts.append(f"the certificate does not name {host}: clients that call this address will refuse it")
+        doubts.append(f"the certificate is not valid for {host}: clients that use this address will reject it")
     if stat.S_IMODE(files.key.stat().st_mode) & 0o007:
-        doubts.append(f"everybody on this machine can read the private key: chmod 600 {files.key}")
+        doubts.append(f"the private key is world-readable: chmod 600 {files.key}")
     return tuple(doubts)
 
 
@@ -129,7 +129,7 @@ def _certificate(path: Path, field: str = _CERT) -> x509.Certificate:
             f"{path} contains no PEM certificate: {error}",
             field=field,
             value=str(path),
-            remedy=f"set {field} to a file with the line -----BEGIN CERTIFICATE-----",
+            remedy=f"set {field} to a file that contains -----BEGIN CERTIFICATE-----",
         ) from None
 
 
@@ -139,7 +139,7 @@ def _private_key(path: Path) -> PrivateKeyTypes:
         return load_pem_private_key(pem_of(data, str(path)).encode(), password=None)
     except TypeError:
         raise UsageError(
-            f"the private key in {path} is encrypted, and `shardlift serve` cannot ask for its password",
+            f"the private key in {path} is encrypted, and `shardlift serve` cannot prompt for its password",
             field=_KEY,
             value=str(path),
             remedy=f"run `{command('openssl pkey -in {} -out plain.pem && chmod 600 plain.pem', path)}`, then "
@@ -150,7 +150,7 @@ def _private_key(path: Path) -> PrivateKeyTypes:
             f"{path} contains no PEM private key",
             field=_KEY,
             value=str(path),
-            remedy=f"set {_KEY} to a file with the line -----BEGIN PRIVATE KEY-----",
+            remedy=f"set {_KEY} to a file that contains -----BEGIN PRIVATE KEY-----",
         ) from None
 
 

@@ -88,5 +88,5 @@ def _as_one(group: list[Mapping[str, Any]], others: str) -> Mapping[str, Any]:
     one = {**first, "subject": some([found["subject"] for found in group])}
     for part in ("evidence", "remedy"):
         if any(found[part] != first[part] for found in group):
-            one[part] = f"for {first['subject']}: {first[part]} ({others} has the others)"
+            one[part] = f"for {first['subject']}: {first[part]} (see {others} for the others)"
     return one

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Self
 
@@ -60,12 +59,15 @@ def read_remedy(record: Mapping[str, Any], key: str = "remedy") -> Remedy:
 
 def split_at_commands(text: str, commands: Sequence[str]) -> Iterator[tuple[str, bool]]:
     """Yield each part of the text, and whether it is a command. Punctuation next to a command is dropped."""
-    pattern = "|".join(map(re.escape, sorted(commands, key=len, reverse=True)))
-    for position, part in enumerate(re.split(f"`?({pattern})`?", text) if commands else [text]):
-        if position % 2:
-            yield part, True
-        elif words := part.lstrip(",;:.) ").rstrip("( "):
+    while text:
+        present = [one for one in commands if one and one in text]
+        first = min(present, key=lambda one: (text.index(one), -len(one)), default=None)
+        before, command, text = text.partition(first) if first else (text, "", "")
+        if words := (before.removesuffix("`") if command else before).lstrip(",;:.) ").rstrip("( "):
             yield words, False
+        if command:
+            yield command, True
+            text = text.removeprefix("`")
 
 
 def list_findings(document: Mapping[str, Any]) -> list[dict[str, Any]]:

@@ -40,7 +40,7 @@ class _Client:
         if self.wanted not in seen.wanted:
             return  # it came after this reading, and hears the next one
         if not seen.counts(self.wanted.token, now):
-            self.fail(SignedOutError("the key does not count any more", remedy="sign in with a key that does"))
+            self.fail(SignedOutError("the key is no longer valid", remedy="sign in with a valid key"))
         elif self.news(seen):
             self.woken.set()
 

@@ -72,7 +72,7 @@ class Follower:
 
         await self._watch.until(news, Wanted(cluster=cluster_id, token=token), timeout_s)
         if found is None:
-            raise NotFoundError(f"cluster {cluster_id} is gone", field="cluster", value=cluster_id)
+            raise NotFoundError(f"cluster {cluster_id} no longer exists", field="cluster", value=cluster_id)
         return found
 
     async def task_at(self, task_id: str, revision: int) -> Task:
@@ -96,4 +96,4 @@ class Follower:
 
 
 def _gone(task_id: str) -> NotFoundError:
-    return NotFoundError(f"task {task_id} is gone, and its cluster with it", field="task", value=task_id)
+    return NotFoundError(f"task {task_id} and its cluster no longer exist", field="task", value=task_id)

@@ -142,7 +142,7 @@ class Monitor:
                 lost = _lost(await engine.shards()) if health.status is Health.RED and health.state_recovered else {}
                 flooded = await self._flooded(cluster, engine, nodes)
         except (ShardliftError, TimeoutError) as error:
-            problem = error.message if isinstance(error, ShardliftError) else f"no answer within {_ANSWER_S:.0f} s"
+            problem = error.message if isinstance(error, ShardliftError) else f"no response within {_ANSWER_S:.0f} s"
             last = self._silent.get(cluster.id) or last or Reading(at)
             silent = Reading(at, problem=problem, since=last.since or at, earlier=last.nodes or last.earlier)
             self._silent[cluster.id] = silent

@@ -84,7 +84,7 @@ class Presences:
                 async with asyncio.timeout(_PATIENCE_S):
                     members = await engine.nodes()
             except (EngineError, TimeoutError) as error:
-                problem = error.message if isinstance(error, EngineError) else f"no answer within {_PATIENCE_S:.0f} s"
+                problem = error.message if isinstance(error, EngineError) else f"no response within {_PATIENCE_S:.0f} s"
                 return replace(known.presence, there=await _answering(engine, cluster), members=(), problem=problem)
             names, disks = frozenset(one.name for one in members), dict(known.presence.disk_bytes)
             arrived = names - {one.name for one in known.presence.members}

@@ -39,10 +39,10 @@ from shardlift.work.checking.reports import CheckReport
 Keep = Callable[[Task], Awaitable[None]]
 
 _WISHES = {
-    TaskKind.UPGRADING: "go to {image}",
+    TaskKind.UPGRADING: "be upgraded to {image}",
     TaskKind.AZ_MIGRATION: "change zones",
-    TaskKind.REPLACING: "have the node replaced",
-    TaskKind.REBOOTING: "have nodes restarted",
+    TaskKind.REPLACING: "replace the node",
+    TaskKind.REBOOTING: "restart nodes",
 }
 
 
@@ -56,7 +56,9 @@ class Patience:
     async def require_client(self) -> None:
         """Raise ShardliftError if the client has given up. It would believe that nothing has begun."""
         if self._gone is not None and await self._gone():
-            raise ShardliftError("the client has left before the answer, so no task begins", remedy="ask again")
+            raise ShardliftError(
+                "the client disconnected before the response, so no task was started", remedy="repeat the request"
+            )
 
 
 @guarded
@@ -180,7 +182,7 @@ class Admission:
                 f"batch_size is {intent.batch_size}, but no two nodes can stop together: {why_alone(rule_input)}",
                 field="batch_size",
                 value=intent.batch_size,
-                remedy="leave it out; `shardlift docs strategies#batches` says when nodes form a batch",
+                remedy="omit it; see `shardlift docs strategies#batches` for when nodes can form a batch",
             )
         return Task(
             id=str(uuid.uuid4()),

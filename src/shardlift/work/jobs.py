@@ -79,8 +79,8 @@ class Jobs:
             error = failure
         else:
             _log.error("job failed", job=job.id, cluster=ctx.cluster.name, exc_info=failure)
-            message = f"an unexpected {type(failure).__name__}, which is in the log of Shardlift: {failure}"
-            error = ShardliftError(message, remedy="see that log, and report it")
+            message = f"unexpected {type(failure).__name__} (see the Shardlift log): {failure}"
+            error = ShardliftError(message, remedy="check the log, and report the error")
         if job.kind is JobKind.UPGRADE:
             return await _wait(ctx, job, Wait(WaitKind.OTHER, error.message, until=ctx.in_s(AGAIN_S)))
         await self._record(job, error.code)  # first, because a command ends as soon as it sees the failure

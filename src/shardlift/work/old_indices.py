@@ -39,8 +39,9 @@ async def find_old_indices(backend: Backend, cluster: Cluster, image: Image) -> 
         if problem is not None:
             raise RefusedError(
                 f"{image.reference} could not open the new indices of cluster {cluster.name} either: {problem}",
-                remedy="upgrade to a version in between first: "
-                f"`{command('shardlift check {} --to {}', cluster.name, image.reference)}` shows an upgrade path",
+                remedy="upgrade to an intermediate version first: "
+                f"`{command('shardlift check {} --to {}', cluster.name, image.reference)}` shows an upgrade "
+                "path",
             )
         bodies = {}
         for index in old:
@@ -69,7 +70,7 @@ async def old_indices(ctx: JobContext, job: Job) -> Wait | None:
         raise AbortedError("an operator aborted the job")
 
     async def report(progress: Mapping[str, object]) -> None:
-        reason = f"new indices, because {image.reference} cannot open the old ones: {progress['stage']}"
+        reason = f"indices to be rebuilt, because {image.reference} cannot open the old ones: {progress['stage']}"
         await ctx.journal.job_waits(job.id, Wait(WaitKind.OTHER, reason))
 
     waits = None
@@ -146,4 +147,6 @@ async def _rebuild(
     await supervised(work(), tick)
     if failures:
         more = f"; {len(failures) - 1} more failed" if len(failures) > 1 else ""
-        raise ShardliftError(f"{failures[0].message}{more}", remedy=failures[0].remedy or "see the log, then try again")
+        raise ShardliftError(
+            f"{failures[0].message}{more}", remedy=failures[0].remedy or "check the log, then try again"
+        )

@@ -115,8 +115,8 @@ class Reindexing:
             return None
         if not replaces(new, old):
             raise RefusedError(
-                f"the new index of {old.name} needs the name {name}, but another index has it",
-                remedy=f"{request('DELETE {}', name)} if nobody needs it, then try again",
+                f"the rebuilt index for {old.name} needs the name {name}, which is already in use",
+                remedy=f"{request('DELETE {}', name)} if it is no longer needed, then try again",
             )
         if new.data_stream is None and not old.blocked:
             await self._remove(name)
@@ -145,8 +145,8 @@ class Reindexing:
         now = await self._patiently(lambda: self._engine.indices.read(old.name))
         if now is None or not now.blocked:
             raise ShardliftError(
-                f"another client removed the write block of {old.name}, so its new index may lack documents",
-                remedy="leave the index alone until its new one is complete, and try again",
+                f"another client removed the write block on {old.name}, so the rebuilt index may be missing documents",
+                remedy="try again, and do not modify the index until it has been rebuilt",
             )
         await self._take_over(old, new)
         if old.data_stream is not None:
@@ -195,8 +195,9 @@ class Reindexing:
             if tries < _TRIES:
                 task = await self._act.begin_reindex(old, new, self._rate)
         raise ShardliftError(
-            f"the new index of {old} has {copied} documents, not {total}: {failure or 'the engine gave no reason'}",
-            remedy="repair the cause, then try again; the old index is as before",
+            f"the rebuilt index for {old} has {copied} documents instead of {total}: "
+            f"{failure or 'the engine gave no reason'}",
+            remedy="fix the cause, then try again; the old index is unchanged",
         )
 
     async def _follow(self, task: str) -> str:
@@ -231,7 +232,7 @@ class Reindexing:
             if self._clock.elapsed_s() >= end_s:
                 raise ShardliftError(
                     f"replicas of {new} did not start within {_REPLICAS_S:.0f} s",
-                    remedy="GET _cluster/allocation/explain says why; repair the cause, then try again",
+                    remedy="find the cause with GET _cluster/allocation/explain, fix it, then try again",
                 )
             await self._clock.sleep(_LOOK_S)
 
@@ -253,8 +254,8 @@ class Reindexing:
             return None  # another process continues
         except ShardliftError as error:
             remedy = f"try again, or allow writes: {put_index(old, WRITE_BLOCK, None)}"
-            _log.error("index may refuse writes", index=old, error=error.message, remedy=remedy)
-            return ShardliftError(f"{old} may still refuse writes, because {error.message}", remedy=remedy)
+            _log.error("index may reject writes", index=old, error=error.message, remedy=remedy)
+            return ShardliftError(f"{old} may still reject writes, because {error.message}", remedy=remedy)
         return None
 
     async def _remove(self, new: str) -> None:

@@ -38,7 +38,7 @@ async def rotate_repositories(engine: Engine, journal: WayBackJournal) -> tuple[
     await undo_log.restore(kind=REPOSITORY)  # finishes an interrupted rotation
     affected = await verify_repositories(engine, journal)
     if affected and await engine.snapshot_runs():
-        raise BusyError("a snapshot is running", remedy="wait for it to finish, then retry")
+        raise BusyError("a snapshot is running", remedy="wait for it to finish, then try again")
     definitions, rotated, refused = await engine.repository_definitions(), [], []
     for name in affected:
         old = definitions[name]
@@ -51,7 +51,7 @@ async def rotate_repositories(engine: Engine, journal: WayBackJournal) -> tuple[
         await engine.register_again(archive, _with_setting(old, "readonly", "true"))
         problems = await undo_log.register_again({name: new})
         if problems or (await writable_locations(engine)).get(name) != locate(new):
-            remedy = "; ".join(problems) or "retry when no snapshot, restore or deletion is using it"
+            remedy = "; ".join(problems) or "try again when no snapshot, restore or deletion is using it"
             raise EngineError(f"repository {named(name)} could not be registered at {locate(new)}", remedy=remedy)
         rotated.append(Rotation(name, locate(new), archive))
     if refused:

@@ -117,7 +117,9 @@ class Completion:
 
         if error := await self._attempt(suspend()):
             reason = f"the {kind_label(one.kind)} {named(one.policy)} is about to delete it: {error.message}"
-            self._missing.insert(0, Missing("lifecycle_suspension", one.index, reason, f"now {one.suspend_request()}"))
+            self._missing.insert(
+                0, Missing("lifecycle_suspension", one.index, reason, f"immediately send {one.suspend_request()}")
+            )
             return False
         self._suspended.append(Suspension(one.index, one.policy, one.resume_request()))
         return True
@@ -126,7 +128,7 @@ class Completion:
         kind, name = key
         if kind in _POLICIES and (would_delete or current.unreadable):
             # A policy runs with the permissions of its author, and these are probably too few.
-            reason = "Shardlift's account does not seem to be permitted to manage the policy's indices"
+            reason = "Shardlift's account does not appear to have permission to manage the policy's indices"
             self._missing.append(Missing(kind, name, reason, self._remedy(HTTPStatus.FORBIDDEN)))
             return
         typeless = self.oldest.engine is EngineKind.OPENSEARCH or self.oldest.version >= _FIRST_TYPELESS

@@ -82,7 +82,7 @@ class Overwrite:
         copies = await self.engine.shards()
         if closed := sorted({*self.plan.replaced} - {copy.index for copy in copies}):
             raise RefusedError(
-                f"this release cannot take a safety snapshot of the closed index {named(closed[0])}",
+                f"this version cannot take a safety snapshot of the closed index {named(closed[0])}",
                 remedy=f"open it first: {request('POST {}/_open', closed[0])}",
             )
         primaries = Counter(copy.index for copy in copies if copy.primary and copy.node is not None)
@@ -141,7 +141,8 @@ class Overwrite:
             if self.clock.elapsed_s() > end_s:
                 raise BusyError(
                     f"the safety snapshot {name} is still running, so nothing was replaced",
-                    remedy=f"repeat the restore once `{listing}` shows its end; the next one copies only changes",
+                    remedy=f"repeat the restore when `{listing}` shows that it has finished; the next safety "
+                    "snapshot copies only the changes",
                 )
             await self.clock.sleep(_POLL_S)
             repository, snapshot = await own_snapshot(self.target, self.engine, name)
@@ -166,7 +167,7 @@ class Overwrite:
         roles = command("shardlift cluster role {} --upgrade", self.target.engine)
         return RefusedError(
             f"cannot {action}, so nothing was replaced: {error.message}",
-            remedy=f"give Shardlift's account the role shardlift_restore, which `{roles}` prints"
+            remedy=f"grant Shardlift's account the role shardlift_restore, which `{roles}` prints"
             if error.status == HTTPStatus.FORBIDDEN
             else "fix the cause; or restore under new names with --rename 'restored-*'",
         )

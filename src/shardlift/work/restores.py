@@ -213,7 +213,7 @@ class Restores:
         except EngineError as error:
             if error.may_pass and target.id != source.id:
                 instead = command("shardlift snapshot restore {} {}", target.name, ref)
-                error.remedy = f"if {source.name} is lost, `{instead}` looks in the repositories of {target.name}"
+                error.remedy = f"if {source.name} is lost, `{instead}` searches the repositories of {target.name}"
             raise
         return repository, snapshot
 
@@ -256,8 +256,8 @@ async def _found(cluster: Cluster, engine: Engine, ref: str) -> tuple[str, Snaps
             raise
     if len({*holders.values()}) > 1:
         raise RefusedError(
-            f"different snapshots have the name {named(ref)}, in the repositories {some([*map(named, holders)])}",
-            remedy="unregister the repositories that you do not mean",
+            f"different snapshots are named {named(ref)}, in the repositories {some([*map(named, holders)])}",
+            remedy="unregister the repositories that you do not want to use",
         )
     repository = min(holders)
     return repository, next(one for one in await engine.snapshots(repository, {ref}) if one.name == ref)
@@ -267,11 +267,13 @@ def _require_finished(snapshot: SnapshotSeen, source: Cluster) -> None:
     shows = command("shardlift snapshot list {}", source.name)
     if snapshot.state is SnapshotState.RUNNING:
         raise BusyError(
-            f"the snapshot {named(snapshot.name)} still runs", remedy=f"wait until `{shows}` shows that it has ended"
+            f"the snapshot {named(snapshot.name)} is still running",
+            remedy=f"wait until `{shows}` shows that it has finished",
         )
     if snapshot.state is SnapshotState.FAILED:
         raise RefusedError(
-            f"the snapshot {named(snapshot.name)} has failed, or lost its files", remedy=f"`{shows}` shows the others"
+            f"the snapshot {named(snapshot.name)} failed, or its files are missing",
+            remedy=f"`{shows}` lists the other snapshots",
         )
 
 
@@ -281,7 +283,8 @@ async def _shared(engine: Engine, snapshot: SnapshotSeen, source: Cluster, targe
     if not holders:
         raise RefusedError(
             f"no repository of {target.name} has the snapshot {named(snapshot.name)} of {source.name}",
-            remedy=f"register the repository of {source.name} there, read-only (`shardlift docs snapshots`)",
+            remedy=f"register the repository of {source.name} on that cluster as read-only "
+            "(`shardlift docs snapshots`)",
         )
     return min(holders)
 
@@ -294,9 +297,9 @@ async def _newest_complete(engine: Engine, repository: str, indices: Collection[
         if one.state is SnapshotState.SUCCESS and one.started_at and {*indices} <= {*one.indices}
     ]
     if not complete:
-        return ", but no successful one in this repository has them"
+        return ", but no successful snapshot in this repository contains them"
     at, name = max(complete)
-    return f": the newest successful one with them is {named(name)}, from {at:%Y-%m-%d %H:%M} UTC"
+    return f": the latest successful snapshot that contains them is {named(name)}, from {at:%Y-%m-%d %H:%M} UTC"
 
 
 def _order(repository: str, snapshot: str, plan: RestorePlan, renaming: Renaming, contents: Contents) -> RestoreOrder:
@@ -323,19 +326,20 @@ async def _ordered(
             ) from None
         if error.status == HTTPStatus.FORBIDDEN:
             role = command("shardlift cluster role {} --upgrade", target.engine)
-            remedy = f"give the login of {target.name} the roles that `{role}` prints"
-            raise RefusedError(f"{target.name} refuses the restore: {error.message}", remedy=remedy) from None
+            remedy = f"grant the account of {target.name} the roles that `{role}` prints"
+            raise RefusedError(f"{target.name} rejected the restore: {error.message}", remedy=remedy) from None
         # The names were free. If they come from the snapshot now, only the answer was lost.
         restored = {one.index for one in (await engine.restores.seen()).restored if one.snapshot == order.snapshot}
         if plan.names and restored.issuperset(plan.indices.values()) and await _are_open(engine, plan.replaced):
             return plan
         if error.status != HTTPStatus.BAD_REQUEST:
-            error.remedy = f"it may still begin: see `{command('shardlift snapshot list {}', target.name)}`"
+            error.remedy = f"it may still start: check `{command('shardlift snapshot list {}', target.name)}`"
             raise
         if order.aliases and "alias" in error.message:  # one has the name of an index
             return await _ordered(engine, lease, replace(order, aliases=False), replace(plan, aliases=False), target)
         raise RefusedError(
-            f"{target.name} refuses the restore: {error.message}", remedy="nothing has changed; leave out what it names"
+            f"{target.name} rejected the restore: {error.message}",
+            remedy="nothing was changed; exclude the items in the error",
         ) from None
     return plan
 
@@ -349,7 +353,7 @@ def _explained(restore: IndexRestore, nodes: Mapping[str, str]) -> IndexRestore:
     """The master has read the snapshot. So if a node finds none, it sees a different directory."""
     if restore.node_id not in nodes:
         return restore
-    unshared = ". That node does not see the repository's files: all data nodes must share them"
+    unshared = ". That node cannot see the repository's files, which all data nodes must share"
     hint = unshared if "SnapshotMissingException" in restore.problem else ""
     return replace(restore, problem=f"{restore.problem} on {named(nodes[restore.node_id])}{hint}")
 

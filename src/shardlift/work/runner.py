@@ -104,7 +104,7 @@ class Runner:
                     free_in_s = max(next_end_s - self._clock.elapsed_s(), 0)
                     mark = await self._store.database.wait_change(mark, min(pause_s, free_in_s))
                 except ShardliftError as error:
-                    _log.warning("the database did not answer", error=error.message)
+                    _log.warning("the database did not respond", error=error.message)
                     await self._clock.sleep(_LOOK_S)
         finally:
             for drive in self._drives.values():
@@ -160,7 +160,7 @@ class Runner:
             if self._left_out.get(cluster_id) != error.message:
                 self._left_out[cluster_id] = error.message
                 _log.warning(
-                    "a node is still out of the load balancer, or a spare node is left",
+                    "a node is still out of the load balancer, or a spare node remains",
                     cluster=cluster_id,
                     error=error.message,
                 )
@@ -179,7 +179,7 @@ class Runner:
                     await begin.wait()
                     await (self._work(lease) if jobs is None else self._work_with_jobs(lease, jobs))
             except LateRenewalError as error:
-                _log.warning("work on the cluster begins again", cluster=lease.cluster_id, error=error.message)
+                _log.warning("restarting work on the cluster", cluster=lease.cluster_id, error=error.message)
                 lease = await self._leases.claim(lease.cluster_id)
             else:
                 return
@@ -260,7 +260,7 @@ class Runner:
         try:
             return await Executor(context, task, self._observer_of(context.cluster, task), try_later).run()
         except (EngineError, DriverError, StepFailedError) as error:
-            reason = f"an answer from the cluster and its hosts: {error.message}"
+            reason = f"a response from the cluster and its hosts: {error.message}"
             await context.journal.waiting(task.id, Wait(WaitKind.OTHER, reason))
             raise
 

@@ -115,7 +115,7 @@ class Snapshots:
         NoRepositoryError when the nodes have no folder for snapshots, and EngineError.
         """
         note("snapshot.create", project_id=cluster.project_id, cluster_id=cluster.id)
-        _check("name", name, _NAME, "use 4 to 64 lowercase letters, digits, - or _, beginning with a letter")
+        _check("name", name, _NAME, "use 4 to 64 lowercase letters, digits, - or _, starting with a letter")
         _check("description", description, _DESCRIPTION, "use up to 256 characters, but none of !<>=&\"'\\")
         indices = ",".join(listed(indices))
         check_indices(indices)
@@ -195,7 +195,7 @@ class Snapshots:
             try:
                 await self.take_due(site)
             except ShardliftError as error:
-                _log.warning("the database did not answer", error=error.message)
+                _log.warning("the database did not respond", error=error.message)
             await self._clock.sleep(_LOOK_S)
 
     @needs(Right.INTERNAL)
@@ -243,7 +243,12 @@ class Snapshots:
             try:
                 await self._delete(lease, cluster, engine, [one])
             except (EngineError, RefusedError) as error:  # no reason to go without a new snapshot
-                _log.warning("old snapshot stays", cluster=cluster.name, snapshot=one.seen.name, error=error.message)
+                _log.warning(
+                    "could not delete an old snapshot",
+                    cluster=cluster.name,
+                    snapshot=one.seen.name,
+                    error=error.message,
+                )
 
     # inside
 
@@ -266,12 +271,12 @@ class Snapshots:
                 f"cluster {cluster.name} is taking the snapshot {running}",
                 field="cluster",
                 value=cluster.id,
-                remedy=f"wait until `{command('shardlift snapshot list {}', cluster.name)}` shows that it has ended",
+                remedy=f"wait until `{command('shardlift snapshot list {}', cluster.name)}` shows that it has finished",
             )
         names = {one.name for one in listed}
         if name in names:
             raise UsageError(
-                f"there is a snapshot {name!r} already", field="name", value=name, remedy="choose another name"
+                f"a snapshot named {name!r} already exists", field="name", value=name, remedy="choose a different name"
             )
         await self._require_room(cluster, names, name)
         if kind_of(cluster.driver).created:
@@ -287,7 +292,7 @@ class Snapshots:
             if error.status == 404:  # noqa: PLR2004  # what HTTP calls not found
                 known = sorted({copy.index for copy in await engine.shards()})
                 missing = next((one for one in indices.split(",") if "*" not in one and one not in known), "")
-                remedy = f"{did_you_mean(missing, known)}name indices that exist, or leave it out"
+                remedy = f"{did_you_mean(missing, known)}specify existing indices, or omit the option"
                 raise UsageError(error.message, field="indices", value=indices, remedy=remedy) from None
             raise
         if not cluster.snapshots.enabled:
@@ -342,15 +347,15 @@ class Snapshots:
         own = len((await self._kept.notes(cluster.id)).keys() & names)
         if own >= _SNAPSHOTS_MAX:
             raise UsageError(
-                f"Shardlift has taken {own} snapshots of {cluster.name} already",
+                f"Shardlift has already taken {own} snapshots of {cluster.name}",
                 field="name",
                 value=name,
-                remedy=f"`{command('shardlift snapshot list {}', cluster.name)}` shows them; delete an old one with "
-                f"`{command('shardlift snapshot delete {} NAME', cluster.name)}`, and nobody can restore it any more",
+                remedy=f"list them with `{command('shardlift snapshot list {}', cluster.name)}`, and permanently "
+                f"delete an old one with `{command('shardlift snapshot delete {} NAME', cluster.name)}`",
             )
 
     async def _add_repository(self, lease: Lease, cluster: Cluster, engine: Engine) -> None:
-        provisioner = able(self._backend.hosts(cluster), Provisioner, "create a folder for snapshots")
+        provisioner = able(self._backend.hosts(cluster), Provisioner, "create a directory for snapshots")
         folder = await provisioner.snapshot_folder(cluster.nodes[0])
         if (current := await _location(cluster, engine)).startswith(f"{folder}/{DIRECTORY_PREFIX}"):
             folder = current
@@ -367,9 +372,9 @@ class Snapshots:
             if "path.repo" not in error.message:
                 raise
             raise NoRepositoryError(
-                f"the nodes of cluster {cluster.name} may not write snapshots: path.repo does not name {folder}",
-                remedy=f"add {folder} to the list path.repo in the settings of each node, and run "
-                f"`{command('shardlift restart {}', cluster.name)}`; an upgrade adds it too",
+                f"the nodes of cluster {cluster.name} cannot write snapshots: path.repo does not include {folder}",
+                remedy=f"add {folder} to path.repo in each node's configuration, and run "
+                f"`{command('shardlift restart {}', cluster.name)}`; an upgrade also adds it",
             ) from None
 
     async def _automatic(self, cluster: Cluster, engine: Engine, *more: str) -> tuple[Snapshot, ...]:
@@ -435,7 +440,7 @@ def _unknown(cluster: Cluster, known: Sequence[Snapshot], ref: str) -> NotFoundE
         f"cluster {cluster.name} has no snapshot {ref!r}",
         field="snapshot",
         value=ref,
-        remedy=f"{hint}`{command('shardlift snapshot list {}', cluster.name)}` shows them",
+        remedy=f"{hint}`{command('shardlift snapshot list {}', cluster.name)}` lists all snapshots",
     )
 
 
@@ -451,8 +456,9 @@ async def _read_objects(cluster: Cluster, engine: Engine) -> ClusterObjects | No
 def _require_unneeded(snapshot: SnapshotSeen, mounts: Sequence[Mount]) -> None:
     if indices := [named(mount.index) for mount in mounts if mount.needs(snapshot)]:
         raise RefusedError(
-            f"the snapshot {named(snapshot.name)} is the only whole copy of what is mounted from it: {some(indices)}",
-            remedy="keep the snapshot; or first delete these indices, and lose their documents",
+            f"the snapshot {named(snapshot.name)} is the only complete copy of the indices mounted from it: "
+            f"{some(indices)}",
+            remedy="keep the snapshot; or first delete these indices, which loses their documents",
         )
 
 
@@ -467,13 +473,13 @@ async def _repository(cluster: Cluster, engine: Engine, *, writes: bool = False)
     if own is not None:
         has = f"the repository {named(own.name)}, but it is read-only"
     elif found:
-        has = f"several repositories for snapshots: {some([one.name for one in found])}"
+        has = f"several snapshot repositories: {some([one.name for one in found])}"
     else:
-        has = "no repository for snapshots"
-    other = ", or name one as `bucket` in the snapshot settings of the CSS API" if len(found) > 1 else ""
+        has = "no snapshot repository"
+    other = ", or specify one as `bucket` in the snapshot settings of the CSS API" if len(found) > 1 else ""
     raise NoRepositoryError(
         f"cluster {cluster.name} has {has}",
-        remedy=f"register a writable one with the name {REPOSITORY} (`shardlift docs snapshots`){other}",
+        remedy=f"register a writable repository named {REPOSITORY} (`shardlift docs snapshots`){other}",
     )
 
 
@@ -495,20 +501,23 @@ def _started_s(snapshot: Snapshot) -> float:
 
 def _check_settings(settings: SnapshotSettings) -> None:
     for field in ("max_snapshot_rate", "max_restore_rate"):
-        _check(field, getattr(settings, field) or "-1", _RATE, "give bytes a second such as 40mb, or -1 for no limit")
+        _check(
+            field, getattr(settings, field) or "-1", _RATE, "specify bytes per second, such as 40mb, or -1 for no limit"
+        )
     if not settings.automatic:
         return
-    _check(
-        "prefix", settings.prefix, _PREFIX, "use up to 32 lowercase letters, digits, - or _, beginning with a letter"
-    )
+    _check("prefix", settings.prefix, _PREFIX, "use up to 32 lowercase letters, digits, - or _, starting with a letter")
     check_indices(settings.indices)
     if not 1 <= settings.keep_days <= _KEEP_DAYS_MAX:
         raise UsageError(
-            "snapshots are kept for 1 to 90 days", field="keepday", value=settings.keep_days, remedy="choose from these"
+            "snapshots are kept for 1 to 90 days",
+            field="keepday",
+            value=settings.keep_days,
+            remedy="specify a value in that range",
         )
     if settings.frequency not in FREQUENCIES:
         raise UsageError(
-            "Shardlift does not take snapshots at this frequency",
+            "unsupported snapshot frequency",
             field="frequency",
             value=settings.frequency,
             remedy=f"choose one of: {', '.join(FREQUENCIES)}",
@@ -517,7 +526,7 @@ def _check_settings(settings: SnapshotSettings) -> None:
         parse_period(settings.period)
     except ValueError as error:
         raise UsageError(
-            f"the period is {error}", field="period", value=settings.period, remedy="write it as 02:00 GMT+08:00"
+            f"invalid period: {error}", field="period", value=settings.period, remedy="write it as 02:00 GMT+08:00"
         ) from None
 
 
@@ -525,10 +534,10 @@ def check_indices(indices: str) -> None:
     """Raise UsageError unless these are names and patterns, joined by commas."""
     if indices and not (len(indices) <= _INDICES_MAX and indices.isprintable() and _INDICES.fullmatch(indices)):
         raise UsageError(
-            "these are not names of indices",
+            "these are not valid index names",
             field="indices",
             value=indices,
-            remedy="join names and patterns by commas, such as books,logs-*, up to 1024 characters",
+            remedy="separate names and patterns with commas, such as books,logs-*, up to 1024 characters",
         )
 
 

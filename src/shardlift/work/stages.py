@@ -51,7 +51,7 @@ async def its_turn(ctx: JobContext, job: Job) -> Wait | None:
     while after is not None:
         before = await ctx.jobs.get(after)
         if before is None or (before.task_ids and (before.aborting or before.status is JobStatus.ABORTED)):
-            raise AbortedError("the upgrade before it in its group was aborted")
+            raise AbortedError("the previous upgrade in its group was aborted")
         if before.status is JobStatus.RUNNING and not before.aborting:
             await ctx.journal.job_follows(job.id, after)
             return queued_after(await ctx.admission.store.cluster(before.cluster_id))
@@ -67,7 +67,7 @@ async def last_hop(ctx: JobContext, job: Job) -> Wait | None:
     if hop is None or (hop.status is TaskStatus.SUCCESS and ctx.next_image(job) is None):
         return None
     if hop.aborting:
-        raise AbortedError("the task of its hop was aborted")
+        raise AbortedError("the task for its current hop was aborted")
     return None if hop.status is TaskStatus.SUCCESS else Wait(WaitKind.OTHER, "its last hop", until=ctx.in_s(AGAIN_S))
 
 
@@ -80,7 +80,7 @@ async def snapshot_first(ctx: JobContext, job: Job) -> Wait | None:
         return None
     now = ctx.in_s(0)
     if (opens := next_opening(job.request.policy.windows, now)) > now:  # a snapshot of today would be old then
-        reason = f"its maintenance window, which opens at {opens:%Y-%m-%d %H:%M} UTC; then it takes its snapshot"
+        reason = f"its maintenance window, which opens at {opens:%Y-%m-%d %H:%M} UTC; the snapshot is taken then"
         return Wait(WaitKind.OTHER, reason, {"window_opens": opens.isoformat()}, until=opens)
     return await _snapshot(ctx, f"before-{job.id[:8]}", image)
 
@@ -93,11 +93,11 @@ async def _snapshot(ctx: JobContext, name: str, image: Image) -> Wait | None:
     except (FencedError, StoreError):
         raise
     except BusyError as error:
-        return Wait(WaitKind.OTHER, f"its snapshot, which cannot begin yet: {error.message}", until=soon)
+        return Wait(WaitKind.OTHER, f"its snapshot, which cannot start yet: {error.message}", until=soon)
     except ShardliftError as error:
-        return ctx.blocked(image, f"its snapshot cannot begin: {with_remedy(error)}", AGAIN_S)
+        return ctx.blocked(image, f"its snapshot cannot start: {with_remedy(error)}", AGAIN_S)
     if found.seen.state is SnapshotState.RUNNING:
-        return Wait(WaitKind.OTHER, f"its snapshot {name} to end", until=soon)
+        return Wait(WaitKind.OTHER, f"its snapshot {name} to finish", until=soon)
     if found.seen.unsafe:
         rotate = command("shardlift snapshot rotate {}", ctx.cluster.name)
         return ctx.blocked(
@@ -106,7 +106,7 @@ async def _snapshot(ctx: JobContext, name: str, image: Image) -> Wait | None:
     if found.seen.state is SnapshotState.SUCCESS:
         return None
     again = command("shardlift snapshot delete {} {}", ctx.cluster.name, name)
-    reason = f"its snapshot {name} is {found.seen.state}; remedy: remove the cause, then `{again}` lets it begin anew"
+    reason = f"its snapshot {name} is {found.seen.state}; remedy: fix the cause, then run `{again}` to take a new one"
     return ctx.blocked(image, reason, AGAIN_S)
 
 
@@ -138,7 +138,7 @@ async def next_hop(ctx: JobContext, job: Job) -> Wait | None:
         raise
     except ShardliftError as error:
         return _refused(ctx, job, image, error)
-    _log.info("upgrade path goes on", upgrade_path=job.id, hop=len(job.task_ids) + 1, task=task.id)
+    _log.info("upgrade path continues", upgrade_path=job.id, hop=len(job.task_ids) + 1, task=task.id)
     return None
 
 
@@ -148,7 +148,7 @@ def _refused(ctx: JobContext, job: Job, image: Image, error: ShardliftError) -> 
     more = f"; there are {len(blocking) - 1} more findings" if len(blocking) > 1 else ""
     why = f"{blocking[0]}{more}" if blocking else with_remedy(error)  # a finding contains its remedy
     hop = f"hop {len(job.task_ids) + 1} to {image.reference}"
-    reason = f"{hop} cannot begin: {why}"
+    reason = f"{hop} cannot start: {why}"
     if isinstance(error, BusyError):
         return Wait(WaitKind.OTHER, reason, until=ctx.in_s(AGAIN_S))
     evidence: dict[str, object] = {"findings": [one.as_dict() for one in blocking]}
@@ -156,7 +156,7 @@ def _refused(ctx: JobContext, job: Job, image: Image, error: ShardliftError) -> 
         now = ctx.in_s(0)
         evidence["since"] = since = str((job.waits and job.waits.evidence.get("since")) or now.isoformat())
         if (now - datetime.fromisoformat(since)).total_seconds() < ctx.admission.settings.safety_timeout_s:
-            reason = f"the cluster to come to rest before {hop}: {passing.reason}"
+            reason = f"the cluster to stabilize before {hop}: {passing.reason}"
             return Wait(WaitKind.OTHER, reason, {"since": since}, ctx.in_s(_REST_POLL_S))
     prepared = {one.rule for one in blocking} & {rule.__name__ for rule in HOST_RULES}
     again_s = AFTER_FAILURE_S if prepared else _AFTER_HOST_ERROR_S if isinstance(error, DriverError) else AGAIN_S

@@ -32,7 +32,7 @@ async def test_the_tasks_of_a_backup_wait_for_a_person(lab: Lab, fast_home: Path
     assert restored_into(lab, back_up(lab.service.settings)[0], fast_home / "new").paused == (task.id,)
     async with lab.on_home(fast_home / "new") as later:
         assert await later.service.leases.claimable() == ()
-        assert "it comes from a backup" in ((await later.task(task)).blocked_by or "")
+        assert "it was restored from a backup" in ((await later.task(task)).blocked_by or "")
         await later.service.resume(task.id)
         assert await later.service.leases.claimable() == (lab.cluster.id,)
 
@@ -94,6 +94,6 @@ def test_a_large_file_of_zeros_is_refused_at_its_beginning(fast_home: Path) -> N
             return found
 
     zeros = Counted(bytes(2**20))
-    with pytest.raises(UsageError, match="not a complete backup"):
+    with pytest.raises(UsageError, match="not a complete Shardlift backup"):
         restore(Settings(home=fast_home / "new"), zeros)
     assert zeros.count < 2**16

@@ -35,7 +35,7 @@ def test_the_command_shows_asks_and_rebuilds(books, fast_home: Path) -> None:
     assert (code, " shardlift reindex books --for opensearch:3.4.0\n" in out) == (3, True), err
     code, out, err = books("reindex", "books", *target)
     assert (code, "rebuilt-2-index-1" in out) == (2, True), err
-    assert "nobody confirmed that this deletes 5 old indices" in err
+    assert "confirmation is required, because this deletes 5 old indices" in err
     code, plan, _ = books("reindex", "books", *target, "--check", "--json")
     assert (code, plan["done"], len(plan["rebuilds"])) == (0, False, 5)
     code, done, err = books("reindex", "books", *target, "--yes", "--json")
@@ -143,7 +143,7 @@ async def test_no_index_is_rebuilt_while_a_task_runs(lab: Lab) -> None:
 async def test_a_version_in_between_comes_first(lab: Lab) -> None:
     with pytest.raises(RefusedError, match="could not open the new indices") as refused:
         await lab.service.rebuilder.begin(lab.cluster, ES_9)
-    assert "upgrade to a version in between first" in (refused.value.remedy or "")
+    assert "upgrade to an intermediate version first" in (refused.value.remedy or "")
 
 
 @pytest.mark.parametrize(("status", "again"), [(403, False), (503, True), (None, True)])

@@ -33,13 +33,13 @@ def test_a_rollback_needs_the_name_or_yes(shop: Call, monkeypatch: pytest.Monkey
     monkeypatch.setattr("shardlift.cli.commands.way_back.at_terminal", lambda: True)
     monkeypatch.setattr("sys.stdin", io.StringIO("y\nshop\n"))
     code, _, err = shop("task", "rollback", "shop")
-    assert (code, "will be lost" in err, "own login" in err, "nothing was changed" in err) == (2, True, True, True)
+    assert (code, "will be lost" in err, "own account" in err, "nothing was changed" in err) == (2, True, True, True)
     code, _, err = shop("task", "rollback", "shop", "--watch")
     assert code == 0, err
-    assert logged(err)[-1].startswith("shop runs OpenSearch 2.19.4 again")
+    assert logged(err)[-1].startswith("shop was rolled back to OpenSearch 2.19.4")
     assert shop("task", "list", "shop")[1].splitlines()[-1].endswith("rolled back")
     code, refused, _ = shop("task", "rollback", "shop", "--yes", "--json")
-    assert (code, "has rolled back already" in refused["message"]) == (3, True)
+    assert (code, "has already been rolled back" in refused["message"]) == (3, True)
 
 
 def test_status_reminds_of_kept_files_until_finalize(shop: Call) -> None:
@@ -57,8 +57,8 @@ def test_watch_follows_the_automatic_rollback_and_ends_as_a_failure(shop: Call) 
     assert shop("fault", "add", "shop", "step", "--order", "9", "--message", "no such plugin")[0] == 0
     code, task, err = shop(*UPGRADE, "--json")
     assert (code, task["kind"], task["status"]) == (1, "UPGRADING", "FAILED")
-    assert "back with 2.19.4" in err
-    assert logged(err)[-1].endswith("has failed, and the cluster has returned to 2.19.4 by itself.")
+    assert "was rolled back to 2.19.4 automatically" in err
+    assert logged(err)[-1].endswith("failed, and was rolled back to 2.19.4 automatically.")
     assert ("no such plugin" in err, "task retry" in err) == (True, False)
 
 

@@ -31,7 +31,7 @@ def test_a_snapshot_is_restored_and_the_list_shows_how_that_stands(books, monkey
     code, _, err = books(*restore)
     assert (code, "index-1 is an index" in err) == (3, True)
     code, out, _ = books(*restore, "--rename", "old-*")
-    assert (code, "books has restored 2 indices from the snapshot before." in out) == (0, True)
+    assert (code, "Restored 2 indices from the snapshot before into books." in out) == (0, True)
     assert "old-index-1, old-index-2" in out
     code, begun, _ = books(*restore, "--rename", "*-again", "--no-wait", "--json")
     assert (code, begun["status"], begun["indices"]["index-2"]) == (0, "RUNNING", "index-2-again")
@@ -42,7 +42,7 @@ def test_a_snapshot_is_restored_and_the_list_shows_how_that_stands(books, monkey
 
     monkeypatch.setattr(snapshots, "followed", interrupt)
     code, _, err = books(*restore, "--rename", "third-*")
-    assert (code, "the engine continues the restore" in err) == (130, True)
+    assert (code, "the restore continues in the cluster" in err) == (130, True)
     (standing,) = books("snapshot", "list", "books", "--json")[1]["restores"]
     assert len(standing["indices"]) == 6
 

@@ -81,7 +81,7 @@ def test_ctrl_c_and_kill_leave_the_task_resumable(fast_home: Path, shardlift: Ca
     assert task["status"] == "RUNNING"
     watch = f"shardlift task watch {task['task_id']}"
     assert f"To continue, run `{watch}`" in err
-    assert "it leaves no node stopped" in err
+    assert "no node is left stopped" in err
     assert [steps_of(task, order) for order in (6, 11)] == [["SUCCESS", "WAITING", "WAITING"]] * 2
 
     with started(*watch.split()[1:], "--verbose") as command:
@@ -115,7 +115,7 @@ def test_ctrl_c_does_not_wait_for_the_approval_of_a_canary(fast_home: Path, shar
         command.says(": stopped")
         command.send_signal(signal.SIGINT)
         assert command.wait(60) == 130
-        assert "it leaves no node stopped" in command.errors.read_text()
+        assert "no node is left stopped" in command.errors.read_text()
     assert task_of(shardlift)["waits"]["kind"] == "approval"
 
 
@@ -144,10 +144,10 @@ def test_a_server_that_starts_meanwhile_waits_until_the_command_ends(
             command.send_signal(signal.SIGINT)
             assert command.wait(60) == 130
             err = command.errors.read_text()
-            assert "the server continues the work" in err
+            assert "the server continues the task" in err
             assert next_at_work(fast_home) == "serve"
             code, _, err = shardlift("task", "abort", str(task_of(shardlift)["task_id"]), "--watch")
-            assert (code, "does the work itself" in err) == (0, False)
+            assert (code, "runs the task itself" in err) == (0, False)
 
 
 def test_a_command_continues_the_task_of_a_server_that_was_killed(fast_home: Path, shardlift: Call) -> None:
@@ -159,7 +159,7 @@ def test_a_command_continues_the_task_of_a_server_that_was_killed(fast_home: Pat
             server.kill()
             code, err = command.wait(120), command.errors.read_text()
     assert code == 0, err
-    assert "this command does the work itself" in err
+    assert "this command runs the task itself" in err
     assert_each_node_stopped_once(fast_home)
 
 
@@ -167,7 +167,7 @@ def test_without_watch_the_command_says_how_to_do_the_work(shardlift: Call) -> N
     create(shardlift, "--data", "10MiB")
     code, _, err = shardlift("restart", "books")
     assert code == 0
-    assert "the work goes on only while a terminal watches it" in err
+    assert "the task only makes progress while a terminal is watching it" in err
     assert "run `shardlift task watch books`" in err
 
 
@@ -196,8 +196,8 @@ def test_a_key_answers_the_wait_for_approval(books: Call, fast_home: Path, monke
         assert (task_of(books)["approved"], person.echoes) == (False, False)
         person.type("y")
         assert (person.end(), person.echoes) == (0, True)
-    assert person.screen.splitlines()[-1].startswith("✓ books runs OpenSearch 3.4.0: 3 nodes in ")
-    assert "upgrades node" not in person.screen, "nothing of the view stays"
+    assert person.screen.rpartition("✓")[2].startswith(" books was upgraded to OpenSearch 3.4.0: 3 nodes in ")
+    assert "upgrading node" not in person.screen, "nothing of the view stays"
     assert [too_wide(one.plain, 80) for one in person.frames] == [[]] * len(person.frames)
 
 
@@ -230,4 +230,4 @@ def test_the_question_ends_with_a_signal_or_the_approval_of_somebody_else(books:
             assert f"\n  shardlift task approve {task_of(books)['task_id']}\n" in person.until("press y")
             assert books("task", "approve", "books")[0] == 0
             assert (person.end(), person.echoes) == (0, True)
-    assert logged(person.screen)[-1].startswith("books runs OpenSearch 3.4.0")
+    assert logged(person.screen)[-1].startswith("books was upgraded to OpenSearch 3.4.0")

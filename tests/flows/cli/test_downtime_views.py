@@ -76,10 +76,10 @@ async def test_a_downtime_is_no_trouble_and_costs_no_wait_for_the_cluster(views:
     status, css = await views.status(), await views.css()
     assert lab.service.monitor.latest(lab.cluster.id).since is None, "nobody has asked it"
     assert status["summary"]["state"] == "running"
-    assert status["summary"]["sentence"].startswith("lab-1 is down as planned for its upgrade to OpenSearch 3.4.0")
+    assert status["summary"]["sentence"].startswith("lab-1 is down as planned for the upgrade to OpenSearch 3.4.0")
     assert [one["answer"] for one in status["summary"]["facts"][:2]] == ["No", "Yes"], "no action, but users notice"
     assert offers(status["summary"]) == []
-    assert (await views.get("status"))["clusters"][0]["now"]["text"].startswith("Down as planned for its upgrade")
+    assert (await views.get("status"))["clusters"][0]["now"]["text"].startswith("Down as planned for the upgrade")
     assert (css["status"], css["actions"], css["failedReason"]) == ("200", ["UPGRADING"], None)
     assert {one["status"] for one in css["instances"]} == {"303"}
     assert "is down as planned" in await views.page(f"/tasks/{task.id}")
@@ -89,15 +89,15 @@ async def test_kept_files_are_named_until_an_administrator_confirms_the_rollback
     lab = views.lab
     task = await lab.finish(await submit(lab))
     summary, here = (await views.status())["summary"], f"/tasks/{task.id}"
-    assert summary["sentence"].endswith("and can still return to OpenSearch 2.19.4")
+    assert summary["sentence"].endswith("Rollback to OpenSearch 2.19.4 is available")
     assert offers(summary) == ["finalize", "rollback"]
     assert (await views.get(f"clusters/{lab.cluster.id}"))["kept"]["task_id"] == task.id
     assert (await views.get("status"))["clusters"][0]["needs_nothing"] is False
     assert b"shardlift_kept_since_timestamp_seconds{" in await metrics_text(lab.service, None)
     done = await views.page(here)
-    assert re.search(r"It was down for \d.*free the kept files.*Roll back", done)
-    assert "No request was refused" not in done
-    assert re.search(r"will be lost.*passwords.*own login", await views.page(f"{here}/rollback"))
+    assert re.search(r"It was down for \d.*finalize the upgrade.*Roll back", done)
+    assert "No requests were rejected" not in done
+    assert re.search(r"will be lost.*passwords.*own account", await views.page(f"{here}/rollback"))
 
     assert (await views.browser.press(f"{here}/rollback", confirm="lab")).status_code == 400
     for body in ({}, {"confirm": "lab"}):
@@ -110,17 +110,17 @@ async def test_kept_files_are_named_until_an_administrator_confirms_the_rollback
     assert "is being rolled back" in await views.page(here)
 
     back = await lab.drive()
-    assert "runs OpenSearch 2.19.4 again" in await views.page(f"/tasks/{back.id}")
-    assert "runs OpenSearch 2.19.4 again" in await views.page(f"/tasks/{back.id}/report")
+    assert "was rolled back to OpenSearch 2.19.4" in await views.page(f"/tasks/{back.id}")
+    assert "was rolled back to OpenSearch 2.19.4" in await views.page(f"/tasks/{back.id}/report")
     assert re.search("was rolled back.*Open the rollback", await views.page(here))
     assert offers((await views.status())["summary"]) == ["check_upgrade"]
 
 
 async def test_the_page_frees_the_kept_files(views: Views) -> None:
     task = await views.lab.finish(await submit(views.lab))
-    assert "no rollback to OpenSearch 2.19.4 is possible" in await views.page(f"/tasks/{task.id}/finalize")
+    assert "you cannot roll back to OpenSearch 2.19.4" in await views.page(f"/tasks/{task.id}/finalize")
     assert (await views.browser.press(f"/tasks/{task.id}/finalize")).status_code == 303
-    assert "has freed them" in (await views.browser.get(f"/tasks/{task.id}/rollback")).text
+    assert "finalize` deleted it" in (await views.browser.get(f"/tasks/{task.id}/rollback")).text
     assert (await views.status())["summary"]["way_back"] == []
 
 
@@ -131,10 +131,10 @@ async def test_an_upgrade_that_returns_by_itself_still_reads_as_a_failure(views:
     await lab.drive()
     failed, now = await lab.task(task), lab.clock.now()
     told = await views.get(f"tasks/{task.id}?summary=true")
-    assert told["summary"]["sentence"].endswith("has failed, and the cluster has returned to 2.19.4 by itself")
+    assert told["summary"]["sentence"].endswith("failed, and was rolled back to 2.19.4 automatically")
     assert (told["summary"]["state"], offers(told["summary"])) == ("trouble", ["check_upgrade"])
     assert (await views.get(f"tasks/{told['undone_by']}"))["undoes"] == task.id
-    assert (await views.status())["summary"]["detail"].startswith(f"Its upgrade has failed at {MASTER}: ")
+    assert (await views.status())["summary"]["detail"].startswith(f"The upgrade failed at {MASTER}: ")
     assert b'kind="rolling_back",project="lab",state="returned"' in await metrics_text(lab.service, None)
     assert [kind for kind, _ in events_of(failed, now, returned=True)] == ["failed"]
     assert (await of_task_alone(lab.service, lab.cluster, failed)).sentence == told["summary"]["sentence"]

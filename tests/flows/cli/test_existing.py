@@ -116,8 +116,8 @@ async def test_certificates_that_prove_nothing_are_refused(authority: Authority,
     ca = authority.file.read_text()
     old = authority.issue("old", until=NOW - timedelta(days=1))
     for access, says in (
-        (Access((start(authority.issue()),)), "an authority that this machine does not know"),
-        (Access((start(authority.issue("other", address="127.0.0.9")),), ca_pem=ca), "is not for 127.0.0.1"),
+        (Access((start(authority.issue()),)), "an untrusted CA"),
+        (Access((start(authority.issue("other", address="127.0.0.9")),), ca_pem=ca), "is not valid for 127.0.0.1"),
         (Access((start(old),), ca_pem=ca), "has expired"),
         (Access((start(authority.issue()),), fingerprint="ab" * 32), "no certificate of"),
         (Access((start(authority.issue()),), ca_pem="hello"), "no usable certificate"),
@@ -131,13 +131,17 @@ async def test_certificates_that_prove_nothing_are_refused(authority: Authority,
 async def test_addresses_without_a_cluster_are_explained(authority: Authority, start: Start) -> None:
     plain, secure = start(), start(authority.issue())
     for url, says, advice in (
-        (plain.replace("http", "https"), "does not speak HTTPS", f"try {plain}"),
-        (secure.replace("https", "http"), "closed the connection", f"give {secure}"),
-        (f"{plain}/app/kibana", "neither Elasticsearch nor OpenSearch", "not that of Kibana"),
-        (f"{plain}/404", "neither Elasticsearch nor OpenSearch", "with the path that a proxy may need"),
-        (f"{plain}/502", "answers 502: a proxy there reaches no node", "the URL of a node that runs"),
-        ("http://127.0.0.1:1", "nothing listens at 127.0.0.1:1", "usually 9200"),
-        ("http://no-such-host.invalid:9200", "there is no host 'no-such-host.invalid'", "address of a node"),
+        (plain.replace("http", "https"), "does not support HTTPS", f"try {plain}"),
+        (secure.replace("https", "http"), "closed the connection", f"specify {secure}"),
+        (f"{plain}/app/kibana", "neither Elasticsearch nor OpenSearch", "not the port of Kibana"),
+        (f"{plain}/404", "neither Elasticsearch nor OpenSearch", "including any path that a proxy requires"),
+        (f"{plain}/502", "returned 502: a proxy cannot reach any node", "the URL of a running node"),
+        ("http://127.0.0.1:1", "nothing is listening at 127.0.0.1:1", "usually 9200"),
+        (
+            "http://no-such-host.invalid:9200",
+            "the host name 'no-such-host.invalid' does not resolve",
+            "a node's IP address",
+        ),
     ):
         error = await refusal(Access((url,)))
         assert isinstance(error, UsageError)
@@ -146,11 +150,11 @@ async def test_addresses_without_a_cluster_are_explained(authority: Authority, s
 
 async def test_a_refused_login_names_what_is_missing(start: Start) -> None:
     url = start()
-    assert "refuses the login" in (await refusal(Access((url,), "Basic wrong"))).message
+    assert "rejected the credentials" in (await refusal(Access((url,), "Basic wrong"))).message
     for login in ("Basic elastic", "Basic open"):
         error = await refusal(Access((url,), login))
         assert isinstance(error, EngineError)
-        assert "the login lacks the privilege cluster:monitor/health" in error.message
+        assert "the account lacks the privilege cluster:monitor/health" in error.message
         assert "shardlift cluster role" in str(error.remedy)
 
 
@@ -186,8 +190,8 @@ def test_a_version_alone_is_one_of_the_engine_that_answers(shardlift) -> None:
 
 
 def test_two_masters_are_too_few_and_a_single_node_needs_a_downtime(check) -> None:
-    refused = "books cannot go to OpenSearch 3.4.0 yet. Fix one thing first."
-    for nodes, remedy in ((2, "Add 1 master-eligible node,"), (1, "use --downtime: all nodes then stop together")):
+    refused = "books cannot be upgraded to OpenSearch 3.4.0 yet. Fix 1 issue first."
+    for nodes, remedy in ((2, "Add 1 master-eligible node,"), (1, "use --downtime, which stops all nodes")):
         code, verdict, answer = check(RestCluster(THREE[:nodes]))
         assert (code, verdict) == (3, refused)
         assert remedy in answer
@@ -195,10 +199,10 @@ def test_two_masters_are_too_few_and_a_single_node_needs_a_downtime(check) -> No
 
 def test_a_cluster_that_someone_upgraded_halfway_can_go_on(check) -> None:
     code, verdict, answer = check(RestCluster((Member("data-0", "3.4.0"), *THREE[1:])))
-    assert (code, verdict) == (0, "books can go to OpenSearch 3.4.0, if you mind one thing on its hosts.")
+    assert (code, verdict) == (0, "books can be upgraded to OpenSearch 3.4.0 after you fix 1 host issue.")
     assert "[jvm_options_fit]\n    data-1, data-2\n" in answer
-    assert "<h2>Mind on the hosts</h2>" in answer
-    assert answer.count("It is halfway there: 2 of 3 nodes to upgrade.") == 2, "on the terminal and on the page"
+    assert "<h2>Host issues</h2>" in answer
+    assert answer.count("It is partially upgraded: 2 of 3 nodes remain.") == 2, "on the terminal and on the page"
     assert "<td>data-1</td>" in answer
     assert "<td>data-0</td>" not in answer
 
@@ -222,29 +226,29 @@ def test_nodes_go_rack_by_rack_whatever_the_name_of_the_attribute(shardlift) -> 
 def test_new_indices_that_are_due_are_good_to_know(check) -> None:
     """Each ten minutes have one, and the upgrade takes up to twelve."""
     answer = check(RestCluster(THREE, indices=450, new_each_s=600))[2]
-    assert "New indices are due during the upgrade (about 1)" in answer
+    assert "About 1 new indices are expected during the upgrade" in answer
 
 
 def test_another_rolling_restart_has_to_end_first(check) -> None:
     held = {"cluster.routing.allocation.enable": "primaries"}
     missing = (Member("data-0", joined=False), *THREE[1:])
     code, verdict, answer = check(RestCluster(missing, persistent=held))
-    assert (code, verdict.partition(": ")[0]) == (3, "Someone seems to be restarting the nodes of books")
-    assert "allocation.enable is 'primaries', and shard copies that wait for a missing node: 2" in verdict
-    assert answer.count("Wait until all nodes are back") == 2, "on the terminal and on the page"
+    assert (code, verdict.partition(": ")[0]) == (3, "The nodes of books appear to be restarting")
+    assert "allocation.enable is 'primaries'; shard copies waiting for a missing node: 2" in verdict
+    assert answer.count("Wait until all nodes have rejoined") == 2, "on the terminal and on the page"
     code, verdict, _ = check(RestCluster(THREE, leaving=("data-1",)))
-    assert (code, "registered for a shutdown: data-1" in verdict) == (3, True)
+    assert (code, "registered for shutdown: data-1" in verdict) == (3, True)
     for one_sign in (RestCluster(THREE, persistent=held), RestCluster(missing)):
-        assert "cannot go to" in check(one_sign)[1]
+        assert "cannot be upgraded to" in check(one_sign)[1]
 
 
 def test_missing_privileges_are_named_before_what_they_hide(check, shardlift) -> None:
     code, verdict, answer = check(RestCluster(THREE, refused=("/_snapshot", "/_nodes/stats")))
-    assert (code, verdict) == (3, "Shardlift cannot judge books: the login lacks a privilege.")
-    assert "Not read: GET /_snapshot/_status: the login lacks the privilege cluster:x/_snapshot" in answer
-    assert answer.count("once the login has the role that this prints") == 2
+    assert (code, verdict) == (3, "Shardlift cannot check books: the account lacks a privilege.")
+    assert "Not read: GET /_snapshot/_status: the account lacks the privilege cluster:x/_snapshot" in answer
+    assert answer.count("the role that this command prints") == 2
     assert "\n    shardlift cluster role\n" in answer
-    assert "can go to" in check(RestCluster(THREE, refused=("/_dangling",)))[1]
+    assert "can be upgraded to" in check(RestCluster(THREE, refused=("/_dangling",)))[1]
     with serving(RestCluster(THREE, refused=("/_cluster/state",))) as url:
         code, _, err = shardlift("check", url, "--to", "opensearch:3.4.0")
     assert (code, "lacks the privilege cluster:x/_cluster/state" in err, "cluster role" in err) == (1, True, True)

@@ -100,7 +100,7 @@ def check_text(text: str, host: FakeHost) -> None:
 def test_terminal_report_and_runbook(url: str, host: FakeHost, shardlift: Callable[..., tuple[int, Any, str]]) -> None:
     report = host.folder / "report.html"
     code, out, err = shardlift("check", url, "--to", "opensearch:3.4.0", "--backup-check", "--report", str(report))
-    assert (code, "DELETE %252a" in out, "Register a repository that works" in out) == (3, True, True), err
+    assert (code, "DELETE %252a" in out, "Register a working repository" in out) == (3, True, True), err
     assert "shardlift snapshot create" not in out, "the name that the cluster gives itself is none of ours"
     check_text(out + err, host)
     assert "DELETE %252a" in report.read_text()

@@ -87,7 +87,7 @@ def test_one_upgrade_meets_every_fault_of_nodes_and_sub_steps(own):
     assert failures == {named(2): [0, 9, 10, 10, 12], named(3): [10]}
     assert "step" not in {fault["kind"] for fault in css.faults()}
     assert task["steps"][0]["node"] == named(1), "the dead node comes first"
-    assert "out of the cluster" in task["steps"][0]["desc"]
+    assert "not in the cluster" in task["steps"][0]["desc"]
     boots = {step["node"]: step["evidence"]["boot_s"] for step in task["steps"] if step["order"] == 10}
     assert boots[named(2)] >= 32, "four times eight seconds of its own time"
 
@@ -166,14 +166,14 @@ def test_a_wrong_fault_is_refused_with_its_field(css):
         ({"kind": "dies"}, "node"),
         ({"kind": "dies", "node": "1", "more": 1}, "more"),
     ):
-        with pytest.raises(UsageError, match="answered 400") as error:
+        with pytest.raises(UsageError, match="returned 400") as error:
             css.add_fault(**asked)
         assert error.value.field == field, asked
     assert css.faults() == []
 
 
 def test_an_unknown_cluster_has_no_faults(css):
-    with pytest.raises(UsageError, match="answered 404"):
+    with pytest.raises(UsageError, match="returned 404"):
         css.faults("nobody")
 
 
@@ -185,7 +185,7 @@ def test_a_second_emulator_is_independent_and_leaves_no_thread_and_no_file(css, 
         assert list(tmp_path.iterdir())
         url = running.url
         assert len(running.call("GET", f"/api/v1/clusters/{running.cluster_id}")["nodes"]) == 4
-        with pytest.raises(UsageError, match="answered 404"):
+        with pytest.raises(UsageError, match="returned 404"):
             css.call("GET", f"/api/v1/clusters/{running.cluster_id}")
     assert list(tmp_path.iterdir()) == []
     assert threading.active_count() <= before

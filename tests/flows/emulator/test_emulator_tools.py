@@ -88,7 +88,7 @@ def test_the_journal_has_each_request_with_body_and_status_but_no_secret(css: Em
     assert (unknown["call"], unknown["body"]) == (None, {"display_name": "x"})
     assert css.token not in str(css.requests())
     assert css.requests("upgrade_detail") == [polled]
-    with pytest.raises(UsageError, match="no call 'upgrade'"):
+    with pytest.raises(UsageError, match="unknown call 'upgrade'"):
         css.requests("upgrade")
     css.clear_requests()
     assert css.requests() == []
@@ -167,7 +167,7 @@ def test_own_images_have_their_names_and_ids(css: Emulator) -> None:
     upgrade(css, "cross").raise_for_status()
     assert ended(css)["status"] == "SUCCESS"
     assert send(css, "GET").json()["datastore"]["subVersion"] == "3.77.0_26.1.0_0101"
-    with pytest.raises(UsageError, match="not the name of an image"), emulator(images=["latest"]):
+    with pytest.raises(UsageError, match="not a valid image name"), emulator(images=["latest"]):
         pass
 
 
@@ -179,7 +179,7 @@ def test_a_user_and_a_password_give_a_token_and_the_endpoint(css: Emulator) -> N
         return made
 
     assert connect("horse").css.get_cluster(css.cluster_id).name == css.cluster_name
-    with pytest.raises(SDKException, match="the password is wrong"):
+    with pytest.raises(SDKException, match="username or password is incorrect"):
         connect("mule")
     assert {one["status"] for one in css.requests("create_token")} == {201, 401}
     assert "horse" not in str(css.requests())

@@ -33,7 +33,7 @@ async def test_the_next_hop_waits(lab: Lab) -> None:
     await lab.clock.sleep(60)
     await lab.advance()
     waiting = await service.upgrade_paths.newest(lab.cluster)
-    assert "hop 2 to opensearch:3.4.0 cannot begin: index_compatible" in str(waiting.waiting_for), "it was tried again"
+    assert "hop 2 to opensearch:3.4.0 cannot start: index_compatible" in str(waiting.waiting_for), "it was tried again"
 
 
 async def test_a_snapshot_is_late_and_said_once(lab: Lab) -> None:
@@ -51,4 +51,4 @@ async def test_interrupted_indices_are_looked_for_later(lab: Lab) -> None:
     lab.service.backend.engine = strange  # type: ignore[assignment, method-assign]
     with capture_logs() as logs:
         await lab.service.rebuilder.scan()
-    assert [one["event"] for one in logs] == ["rebuilt indices not looked for"]
+    assert [one["event"] for one in logs] == ["could not check for rebuilt indices"]

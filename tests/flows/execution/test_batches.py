@@ -122,7 +122,9 @@ async def test_a_batch_does_not_stop_if_the_others_cannot_elect_a_master(lab: La
 
     failed = await lab.drive(once(Event("begun", batch[0], 6), shrink))
     assert failed.status is TaskStatus.FAILED
-    assert "the voting configuration has 3 nodes: 2 votes are needed, 1 would stay" in (failed.fail_message or "")
+    assert "the voting configuration has 3 nodes: 2 votes are required, but only 1 would remain" in (
+        failed.fail_message or ""
+    )
     assert lab.effects_of("stop") == []
 
 

@@ -82,16 +82,16 @@ async def test_it_says_at_once_what_the_person_did_wrong(lab: Lab) -> None:
         waits = (await lab.until_blocked(task, f"on {first}")).waits
         assert (waits.kind, waits.actions) == (WaitKind.HOST, (WaitAction.ABORT,))
         await person.stop(second)
-        await lab.until_blocked(task, f"leave {first} running for now: {second} went away")
+        await lab.until_blocked(task, f"do not stop {first} yet: {second} left the cluster")
         await person.start(second)
         await lab.until_blocked(task, f"on {first}")
         await person.stop(first)
-        await lab.until_blocked(task, f"{first} to come back")
+        await lab.until_blocked(task, f"{first} to rejoin running")
         await person.stop(second)
-        await lab.until_blocked(task, f"{second} does not answer; if it has stopped, start it again at once")
+        await lab.until_blocked(task, f"{second} is not responding; if it has stopped, start it again immediately")
         await person.start(second)
         await person.start(first)
-        await lab.until_blocked(task, f"{first} came back as opensearch:2.19.4, not as opensearch:3.4.0")
+        await lab.until_blocked(task, f"{first} rejoined running opensearch:2.19.4 instead of opensearch:3.4.0")
         await person.upgrade(first)
         await lab.until_blocked(task, f"on {second}")
 
@@ -103,7 +103,7 @@ async def test_it_recognizes_a_node_that_formed_a_cluster_of_its_own(lab: Lab) -
         await lab.until_blocked(task, f"on {first}")
         lab.world.nodes[first].stray = True
         await Person(lab).upgrade(first)
-        stray = f"{first} answers, but belongs to another cluster"
+        stray = f"{first} is responding, but belongs to a different cluster"
         assert stray in ((await lab.until_blocked(task, stray)).blocked_by or "")
         await Person(lab).stop(first)
         lab.world.nodes[first].stray = False
@@ -123,10 +123,10 @@ async def test_two_nodes_with_one_name_are_the_persons_to_repair(lab: Lab, monke
         for down in (False, True):
             if down:
                 await Person(lab).stop(first)
-                await lab.until_blocked(task, f"{first} to come back")
+                await lab.until_blocked(task, f"{first} to rejoin running")
             with monkeypatch.context() as patched:
                 patched.setattr(SimEngine, "nodes", same)
-                words = f"you: several nodes have the name {first}"
+                words = f"you: several nodes are named {first}"
                 assert words in ((await lab.until_blocked(task, words)).blocked_by or "")
         await Person(lab).upgrade(first)
         await lab.until_completed(task, 1)
@@ -176,7 +176,7 @@ async def test_an_abort_ends_the_wait_and_leaves_the_node_alone(lab: Lab) -> Non
 
 
 async def test_a_program_is_only_for_adopted_clusters(lab: Lab) -> None:
-    with pytest.raises(UsageError, match="Shardlift itself works on the hosts"):
+    with pytest.raises(UsageError, match="Shardlift manages the hosts of"):
         await lab.submit(policy=Policy(host_command=("/bin/true",)))
 
 
@@ -195,11 +195,11 @@ async def test_no_second_program_while_that_of_a_lost_server_may_run(lab: Lab) -
     await lab.service.leases.release(lease)
 
     async with lab.driven():
-        await lab.until_blocked(task, "which a lost server has started")
+        await lab.until_blocked(task, "which was started by a server that has since stopped")
         while lab.clock.now() < until:
             assert not ran.exists()
             await lab.clock.sleep(60)
-        await lab.until_blocked(task, "to see what your program did")
+        await lab.until_blocked(task, "to reflect your script's change")
         assert ran.exists()
 
 
@@ -224,11 +224,11 @@ async def test_a_node_that_rebooted_with_its_old_version_stops_only_when_that_is
     async with lab.driven():
         await lab.until_blocked(task, f"you: on {first}")
         await person.stop(first)
-        await lab.until_blocked(task, f"{first} to come back")
+        await lab.until_blocked(task, f"{first} to rejoin running")
         await person.start(first)
-        await lab.until_blocked(task, f"{first} came back as opensearch:2.19.4")
+        await lab.until_blocked(task, f"{first} rejoined running opensearch:2.19.4")
         await person.stop(second)
-        await lab.until_blocked(task, f"you: leave {first} running for now: {second} went away")
+        await lab.until_blocked(task, f"you: do not stop {first} yet: {second} left the cluster")
         assert ALLOCATION_ENABLE not in lab.world.persistent
         await person.start(second)
         await person.work(task, nodes=1)
@@ -240,11 +240,11 @@ async def test_an_abort_ends_the_wait_for_a_node_that_nobody_can_start(lab: Lab)
     async with lab.driven() as driving:
         await lab.until_blocked(task, "you: on")
         await Person(lab).stop(task.total[0])
-        await lab.until_blocked(task, "to come back")
+        await lab.until_blocked(task, "to rejoin running")
         await lab.service.abort(task.id)
         await driving
     ended = await lab.task(task)
-    assert (ended.status, "an operator aborted the task while" in str(ended.fail_message)) == (TaskStatus.FAILED, True)
+    assert (ended.status, "an operator aborted the task before" in str(ended.fail_message)) == (TaskStatus.FAILED, True)
     assert not lab.world.persistent
 
 

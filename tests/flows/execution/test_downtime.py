@@ -107,7 +107,7 @@ async def test_a_full_disk_starts_all_nodes_again_and_a_retry_keeps_all_anew(lab
     failed = await lab.drive(once(Event("begun", MASTER, SubStep.NODE_SHUTDOWN), lambda: lab.world.fill_disk(MASTER)))
     assert failed.status is TaskStatus.FAILED
     assert "No space left on device" in failed.fail_message
-    assert "all nodes run again as before" in failed.fail_message
+    assert "all nodes are running again unchanged" in failed.fail_message
     await assert_as_before(lab)
     lab.world.repair()
     await lab.service.retry(task.id)

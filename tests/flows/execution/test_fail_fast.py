@@ -38,7 +38,7 @@ async def test_the_task_fails_if_someone_removes_the_exclusion_again_and_again(l
     lab.world.at(1, insist)
     await lab.drive()
     desc = await failed_at(lab, task, 0)
-    assert "again and again" in desc
+    assert "keeps removing" in desc
     assert EXCLUDE_ID in desc
     assert lab.effects_of("stop") == []
 
@@ -55,7 +55,7 @@ async def test_a_node_that_returns_without_its_zone_ends_the_task(lab: Lab) -> N
     task = await lab.submit(Strategy.IN_PLACE)
     node = lab.world.nodes[task.total[0]]
     await lab.drive(once(Event("begun", node.name, 10), lambda: setattr(node, "zone", "elsewhere")))
-    assert "the node did not come back in zone zone-a" in await failed_at(lab, task, 11)
+    assert "the node did not rejoin in zone zone-a" in await failed_at(lab, task, 11)
 
 
 def seconds(row: StepRow) -> float:

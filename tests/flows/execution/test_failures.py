@@ -80,8 +80,8 @@ async def test_an_engine_that_does_not_start_fails_the_task_until_the_retry(lab:
     assert failed.status is TaskStatus.FAILED
     row = failed.steps_of(second.name)[10]
     assert row.status is StepStatus.FAILED
-    assert "ended before it answered" in row.desc
-    assert "retry" in row.desc, "desc has the remedy"
+    assert "exited before it responded" in row.desc
+    assert "try again" in row.desc, "desc has the remedy"
     assert row.evidence["log"] == ["Unrecognized VM option 'Nonsense'"]
     assert failed.current == (second.name,)
     assert "sub-step 10 (Node start)" in (failed.fail_message or "")
@@ -114,7 +114,7 @@ async def test_an_abort_first_finishes_a_stopped_node(lab: Lab, order: int, done
         await lab.service.abort(task.id)
         ended = await driving
     assert ended.status is (TaskStatus.PARTIAL_FAILED if done else TaskStatus.FAILED)
-    assert "ended on request" in (ended.fail_message or "")
+    assert "aborted on request" in (ended.fail_message or "")
     assert (ended.current, ended.completed) == ((), task.total[:done])
     assert {row.status for name in task.total[done:] for row in ended.steps_of(name)} == {StepStatus.WAITING}
     assert all(one.up for one in lab.world.nodes.values()), "all nodes run"

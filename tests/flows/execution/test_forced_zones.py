@@ -113,13 +113,13 @@ async def test_shardlift_turns_on_awareness_after_spreading_nodes_over_zones(lab
     spread = MigrateRequest(lab.cluster.id, A, SPREAD, migrate_type="multi_az_change")
     (finding,) = (await lab.service.check_move(spread)).findings
     assert (finding.rule, finding.severity) == ("zone_ceiling", Severity.WARN)
-    assert "the engine spreads copies over the zones" in finding.reason
+    assert "the engine will spread shard copies across the zones" in finding.reason
     task = await lab.service.move(spread)
     assert len(task.total) == 4
     meanwhile: set[str | None] = set()
     await lab.drive(lambda _event: meanwhile.add(lab.world.persistent.get(AWARE_OF)))
     assert meanwhile == {None}, "earlier, the first node of a second zone would get half of all copies"
     done = await assert_moved(lab, task, {AWARE_OF: "zone"})
-    assert "keeps copies of a shard in different zones" in (done.fail_message or "")
+    assert "zone awareness is now enabled" in (done.fail_message or "")
     assert Counter(node.zone for node in lab.world.nodes.values()) == {A: 2, B: 2, C: 2}
     assert_apart(lab)

@@ -149,13 +149,13 @@ async def test_in_place_a_last_copy_prevents_the_stop(lab: Lab) -> None:
         *([StepStatus.WAITING] * 11),
     ]
     assert "last_started_copy" in rows[1].desc
-    assert "end the process of the node" in rows[1].desc, "this remedy always helps"
+    assert "stop the node" in rows[1].desc, "this remedy always helps"
     assert stops == []
     lab.world.stop(lab.world.nodes[node])
     await lab.service.retry(task.id)
     again = await upgraded(lab, task, node)
     assert {row.status for row in again.steps_of(node)} == {StepStatus.SUCCESS}
-    assert "half-upgraded, and it is down" in again.steps_of(node)[0].desc
+    assert "partially upgraded, and is down" in again.steps_of(node)[0].desc
 
 
 async def test_after_a_crash_shardlift_stops_the_node_again(lab: Lab) -> None:

@@ -111,14 +111,14 @@ def test_parts_of_elasticsearch_are_no_plugins_any_more() -> None:
 def test_unusual_plugins_are_a_task_for_a_person(name: str) -> None:
     assert upgrade_commands(node(name), NEW) is None
     said = instruction(node(name), NEW)
-    assert "its plugins for the same release" in said
+    assert "its matching plugins" in said
     assert "touch" not in said
 
 
 def test_another_engine_has_other_units_and_folders() -> None:
     old = replace(node(), engine=EngineKind.ELASTICSEARCH)
     assert upgrade_commands(old, NEW) is None
-    assert "stop and disable elasticsearch, give its data folder to opensearch" in instruction(old, NEW)
+    assert "stop and disable elasticsearch, assign its data directory to opensearch" in instruction(old, NEW)
 
 
 NAMES = ("it's", "-rf", "a;touch seen;#", "$(touch seen)", "`touch seen`", "two\nlines", "\u202e", "a\\b\n")
@@ -133,5 +133,5 @@ def test_a_shell_reads_a_name_as_one_word(tmp_path: Path) -> None:
 
 
 def test_a_new_major_version_needs_another_source() -> None:
-    assert "first add the vendor's package source for opensearch 3.x" in instruction(node(), NEW)
+    assert "first add the vendor's package repository for opensearch 3.x" in instruction(node(), NEW)
     assert "source" not in instruction(node(), make_image("2.19.6"))

@@ -79,14 +79,14 @@ async def test_the_task_says_that_the_engine_refused_the_pause(lab: Lab) -> None
 
     def refuse(_when: str, what: str, _where: str) -> None:
         if what == "set_upgrade_mode":
-            raise EngineError("the login lacks the privilege", status=403)
+            raise EngineError("the account lacks the privilege", status=403)
 
     lab.fault = refuse
     task = await lab.submit(Strategy.DRAIN)
     await lab.drive()
     await lab.assert_upgraded(task.id)
     said = (await lab.task(task)).steps_of(task.total[0])[SubStep.ALLOCATION_HOLD].desc
-    assert "The jobs of ml do not pause: the login lacks the privilege" in said
+    assert "ml jobs could not be paused: the account lacks the privilege" in said
 
 
 @pytest.mark.parametrize("alternative", [True, False])

@@ -40,13 +40,13 @@ def migrate(lab: Lab, source: str = A, target: str = C, **more: str) -> MigrateR
 @pytest.mark.lab(nodes=3, zones=(A,))
 async def test_a_busy_cluster_still_reports_a_wrong_request(lab: Lab) -> None:
     await lab.service.move(migrate(lab))
-    with pytest.raises(NotFoundError, match="no zone zone-x") as caught:
+    with pytest.raises(NotFoundError, match="unknown zone zone-x") as caught:
         await lab.service.move(migrate(lab, target="zone-x"))
     assert "SHARDLIFT_ZONES" in (caught.value.remedy or "")
     assert A not in (caught.value.remedy or ""), "the remedy lists only other zones"
     with pytest.raises(UsageError, match="same zone"):
         await lab.service.move(migrate(lab, target=A))
-    with pytest.raises(UsageError, match="no node type"):
+    with pytest.raises(UsageError, match="unknown node type"):
         await lab.service.move(RestartRequest(lab.cluster.id, "role", "warm"))
     with pytest.raises(NotFoundError, match="no node"):
         await lab.service.move(ReplaceRequest(lab.cluster.id, "nobody"))
@@ -78,7 +78,7 @@ async def test_without_migration_the_new_node_recovers_from_other_copies(lab: La
     await lab.drive()
     done = await assert_moved(lab, task)
     assert lab.world.copies_on(node.name)
-    assert "It returns empty" in done.steps_of(task.total[0])[SubStep.DATA_MIGRATION].desc
+    assert "The node rejoins empty" in done.steps_of(task.total[0])[SubStep.DATA_MIGRATION].desc
     row = done.steps_of(task.total[0])[SubStep.CLUSTER_REJOIN]
     assert (row.end - row.begin).total_seconds() > 90  # type: ignore[operator]
 
@@ -137,7 +137,7 @@ async def test_a_restart_of_some_nodes(lab: Lab) -> None:
 @pytest.mark.lab(replicas=0)
 async def test_a_last_copy_that_cannot_move_blocks_a_restart(lab: Lab) -> None:
     lab.world.put_index_setting("index-0", "index.routing.allocation.enable", "none")
-    with pytest.raises(RefusedError, match="cannot have nodes restarted now"):
+    with pytest.raises(RefusedError, match="cannot restart nodes now"):
         await lab.service.move(RestartRequest(lab.cluster.id))
 
 
@@ -168,7 +168,7 @@ async def test_a_wrong_request_names_the_field(lab: Lab) -> None:
 @pytest.mark.lab(zones=(A, B))
 async def test_a_setting_limits_the_zones(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(type(lab.service.settings), "zone_names", frozenset({A, B}))
-    with pytest.raises(NotFoundError, match="there is no zone zone-c"):
+    with pytest.raises(NotFoundError, match="unknown zone zone-c"):
         await lab.service.move(migrate(lab, A, C))
 
 

@@ -67,7 +67,7 @@ async def test_a_node_that_does_not_start_there_returns_to_its_old_host(lab: Lab
     begins = once(lab_event("begun", name, SubStep.NODE_START), DriverError("no Java there"))
     done = await lab.drive(begins)
     assert done.status is TaskStatus.FAILED
-    assert f"{name} runs again" in (done.fail_message or "")
+    assert f"{name} is running again" in (done.fail_message or "")
     assert await address(lab) == (old, old)
     await lab.service.retry(task.id)
     assert (await lab.drive()).status is TaskStatus.SUCCESS
@@ -155,7 +155,7 @@ async def test_a_person_moves_a_node(lab: Lab) -> None:
     async with lab.driven() as driving:
         waits = (await lab.until_blocked(task, f"on {node.name}")).waits
         assert waits is not None
-        assert "on spare, with the name, settings" in waits.evidence["todo"]
+        assert "on spare, with the node's name, settings" in waits.evidence["todo"]
         await hosts.stop(node, timeout_s=60)
         await lab.clock.sleep(60)
         await hosts.start(replace(node, address="127.77.9.9"))

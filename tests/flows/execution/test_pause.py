@@ -117,7 +117,7 @@ async def test_abort_of_a_paused_task_reports_each_node(lab: Lab) -> None:
     assert ended.status is TaskStatus.PARTIAL_FAILED
     first, second, third = task.total
     message = ended.fail_message or ""
-    assert f"1 of 3 nodes run opensearch:3.4.0 ({first}), {second}, {third} as before" in message
+    assert f"1 of 3 nodes run opensearch:3.4.0 ({first}), {second}, {third} unchanged" in message
     assert "settings restored" in message
     assert REBALANCE in message
     assert (lab.world.persistent, lab.world.transient) == ({REBALANCE: "primaries"}, {})

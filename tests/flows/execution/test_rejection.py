@@ -98,7 +98,7 @@ async def test_a_rejected_master_hands_over_and_joins_empty(lab: Lab) -> None:
     for repeated in (task, rejection):
         await lab.service.reject(repeated.id)
     assert (await lab.service.tasks(lab.cluster.id)).total == 2
-    with pytest.raises(RefusedError, match="cannot be retried: an operator has rejected its canary"):
+    with pytest.raises(RefusedError, match="cannot be retried: an operator rejected its canary"):
         await lab.service.retry(task.id)
     assert (await lab.submit()).total == task.total, "a new upgrade begins with the same node"
 
@@ -142,7 +142,7 @@ async def test_a_rejection_ends_a_pause_and_no_later_approval_counts(lab: Lab) -
         await driving
     await lab.service.reject(task.id)
     for late in (lab.service.approve(task.id), lab.service.set_policy(task.id, PolicyChange(canary=False))):
-        with pytest.raises(RefusedError, match="an operator has rejected its canary"):
+        with pytest.raises(RefusedError, match="an operator rejected its canary"):
             await late
     for late in ({"approved": True}, {"paused": True}):  # requests that have read the task before the rejection
         await lab.service.store.request(task.id, **late)
@@ -169,20 +169,20 @@ async def test_each_refusal_has_its_reason_and_changes_nothing(lab: Lab, monkeyp
     async def gone(_image: Image) -> None:
         raise DriverError("no source has it", remedy="add one")
 
-    for policy, words in ((Policy(), "has no canary to reject"), (CANARY, "has no old version to return to")):
+    for policy, words in ((Policy(), "has no canary to reject"), (CANARY, "has no old version to revert to")):
         task = await lab.service.move(RestartRequest(lab.cluster.id, "role", "all", policy=policy))
         await refused(words)
         await lab.service.abort(task.id)
         await lab.drive()
     task = await lab.submit(Strategy.IN_PLACE, policy=CANARY)
-    await refused("does not wait for an answer yet")
+    await refused("is not waiting for approval yet")
     await until_it_waits(lab, task)
     canary, other = (lab.world.nodes[name] for name in task.total[:2])
     with monkeypatch.context() as patch:
         patch.setattr(lab.service.backend.hosts(lab.cluster), "prepare", gone)
         await refused(f"its host cannot restore {OLD.reference}: no source has it")
     other.version = NEW.version
-    await refused(f"3.4.0 also runs on {other.name}")
+    await refused(f"3.4.0 is also running on {other.name}")
     other.version = OLD.version
     lab.world.kill_node(other.name)
     await lab.clock.sleep(10)
@@ -194,7 +194,7 @@ async def test_each_refusal_has_its_reason_and_changes_nothing(lab: Lab, monkeyp
     await lab.clock.sleep(60)
     await refused(f"canary {canary.name} cannot be rejected: the canary holds 1 shard copy")
     await lab.service.approve(task.id)
-    await refused("it has been approved")
+    await refused("it has already been approved")
 
 
 async def test_it_waits_before_the_stop_while_a_master_is_away(lab: Lab) -> None:
@@ -222,7 +222,7 @@ async def test_after_a_failure_the_canary_stays_out_until_an_operator_decides(la
     canary = task.total[0]
     await lab.service.reject(task.id)
     failed = await lab.drive(once(Event("begun", canary, SubStep.CONFIGURATION_BACKUP), DriverError("a disk is full")))
-    assert (failed.status, "takes no shards" in failed.fail_message) == (TaskStatus.FAILED, True)
+    assert (failed.status, "is excluded from shard allocation" in failed.fail_message) == (TaskStatus.FAILED, True)
     await lab.clock.sleep(600)
     assert (lab.world.persistent, lab.world.without_clients) == ({EXCLUDE_NAME: canary}, {canary})
     assert (is_kept_out(lab, canary), await lab.service.leases.claimable()) == (True, ())
@@ -267,7 +267,7 @@ async def test_by_hand_it_says_what_to_do_and_waits_for_the_old_version(lab: Lab
     task, person = await lab.submit(policy=Policy(canary=True, by_hand=True)), Person(lab)
     canary = task.total[0]
     async with lab.driven() as driving:
-        await lab.until_blocked(task, "first copy the configuration folder")
+        await lab.until_blocked(task, "first back up the configuration directory")
         await person.upgrade(canary)
         await lab.until_blocked(task, "approval")
         await lab.service.reject(task.id)
@@ -280,7 +280,7 @@ async def test_by_hand_it_says_what_to_do_and_waits_for_the_old_version(lab: Lab
         await person.stop(canary)
         await lab.clock.sleep(20)
         await person.start(canary)
-        await lab.until_blocked(rejection, "came back as opensearch:3.4.0, not as opensearch:2.19.4")
+        await lab.until_blocked(rejection, "rejoined running opensearch:3.4.0 instead of opensearch:2.19.4")
         assert is_kept_out(lab, canary)
         await person.stop(canary)
         await person.hosts.switch(person.node(canary), OLD, key="by hand", fresh_data=True)

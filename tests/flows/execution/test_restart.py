@@ -55,8 +55,8 @@ async def test_a_failing_script_ends_the_task_and_its_node_runs_again(lab: Lab, 
     first = task.total[0]
     done = await lab.drive()
     assert done.status is TaskStatus.FAILED
-    assert f"your script {script} ended with code 1 on the host of {first}" in (done.fail_message or "")
-    assert f"{first} runs again" in (done.fail_message or "")
+    assert f"your script {script} exited with code 1 on the host of {first}" in (done.fail_message or "")
+    assert f"{first} is running again" in (done.fail_message or "")
     assert lab.effects_of("stop") == lab.effects_of("start") == [first]
     assert not lab.world.persistent
     script.write_text("exit 0")
@@ -66,7 +66,7 @@ async def test_a_failing_script_ends_the_task_and_its_node_runs_again(lab: Lab, 
 
 
 async def test_a_script_that_nobody_can_run_is_refused_before_anything_stops(lab: Lab, script: Path) -> None:
-    for content, cause in ((b"", "it is empty"), (b"\x7fELF\0\1", "it is a program, and no text")):
+    for content, cause in ((b"", "it is empty"), (b"\x7fELF\0\1", "it is a binary file")):
         script.write_bytes(content)
         with pytest.raises(UsageError, match=cause):
             await lab.service.move(restart(lab, script=str(script)))
@@ -98,7 +98,7 @@ async def test_a_person_restarts_the_nodes(lab: Lab, script: Path) -> None:
             waits = (await lab.until_blocked(task, f"on {name}")).waits
             assert waits is not None
             assert waits.kind is WaitKind.HOST
-            start = "and start the node unless it starts by itself"
+            start = "and start the node if it does not start automatically"
             assert waits.evidence["todo"] == f'stop the node, then run "{script}", then reboot the host, {start}'
             await hosts.stop(lab.cluster.node(name), timeout_s=60)
             await lab.clock.sleep(60)

@@ -60,7 +60,7 @@ async def test_a_pin_during_the_task_holds_the_next_stop_until_it_is_gone(lab: L
     task = await lab.submit(Strategy.IN_PLACE)
     first = task.total[0]
     async with lab.driven(once(Event("begun", first, 1), lambda: pin(lab, "nobody"))):
-        assert UNPIN in await said(lab, task, "could not return")
+        assert UNPIN in await said(lab, task, "would stay unassigned")
         assert lab.effects_of("stop") == []
         pin(lab, None)
         await lab.until_completed(task, 1)
@@ -70,8 +70,8 @@ async def test_the_wait_has_the_reason_for_the_restarted_node_and_the_remedy(lab
     task = await lab.submit(Strategy.IN_PLACE)
     first = task.total[0]
     async with lab.driven(once(Event("begun", first, 7), lambda: pin(lab, "nobody"))) as driving:
-        waits = await said(lab, task, "do not return")
-        reason = f"of {first}: node does not match index setting [index.routing.allocation.require] filters"
+        waits = await said(lab, task, "remain unassigned")
+        reason = f"on {first}, the engine reports: node does not match index setting [index.routing.allocation.require]"
         assert (reason in waits, f"the setting is {PIN}" in waits, UNPIN in waits) == (True, True, True), waits
         assert "already allocated" not in waits
         ended = await driving
@@ -84,7 +84,7 @@ async def test_a_person_is_asked_to_wait_if_a_pin_appears(lab: Lab) -> None:
     async with lab.driven():
         await said(lab, task, f"you: on {first}")
         pin(lab, "nobody")
-        assert UNPIN in await said(lab, task, f"leave {first} running")
+        assert UNPIN in await said(lab, task, f"do not stop {first} yet")
         pin(lab, None)
         await said(lab, task, f"you: on {first}")
 
@@ -95,7 +95,7 @@ async def test_the_wait_for_an_approval_names_the_missing_replicas(lab: Lab) -> 
     async with lab.driven():
         waits = await said(lab, task, "approval")
         missing = [f"index-0[{copy.shard}]" for copy in lab.world.routing.unassigned()]
-        assert f"2 replicas are unassigned meanwhile ({', '.join(sorted(missing))}), and 2 shards have" in waits
+        assert f"2 replicas are unassigned until then ({', '.join(sorted(missing))}), and 2 shards have" in waits
         lab.world.put_index_setting("index-0", LIMIT, None)
         await lab.clock.sleep(300)
         assert "unassigned" not in await said(lab, task, "approval")
@@ -106,7 +106,7 @@ async def test_a_new_index_without_replicas_leaves_before_the_stop(lab: Lab, ord
     task = await lab.submit(Strategy.AUTO)
     first = task.total[0]
     async with lab.driven(once(Event("begun", first, order), lambda: new_index_on(lab, first))):
-        assert "alerts[0]" in await said(lab, task, "to leave the node")
+        assert "alerts[0]" in await said(lab, task, "to relocate off the node")
         await said(lab, task, "the node to join")
         assert [copy.serving for copy in lab.world.group(("alerts", 0))] == [True]
 
@@ -126,7 +126,7 @@ async def test_a_new_index_without_replicas_leaves_while_a_person_waits(lab: Lab
         if not pauses:
             await said(lab, task, f"you: on {first}")
             new_index_on(lab, first)
-        assert "to leave the node" in await said(lab, task, "alerts[0]")
+        assert "to relocate off the node" in await said(lab, task, "alerts[0]")
         await said(lab, task, f"you: on {first}")
         assert lab.world.group(("alerts", 0))[0].node != first
 
@@ -141,7 +141,7 @@ async def test_a_person_gets_the_remedy_for_a_new_index_that_stays(lab: Lab, str
     async with lab.driven():
         await said(lab, task, f"you: on {first}")
         new_index_on(lab, first, pinned=strategy is Strategy.AUTO)
-        assert f"PUT alerts/_settings {remedy}" in await said(lab, task, f"leave {first} running")
+        assert f"PUT alerts/_settings {remedy}" in await said(lab, task, f"do not stop {first} yet")
         waits = (await lab.task(task)).waits
         assert waits is not None
         assert (waits.kind, waits.evidence["todo"]) == (WaitKind.HOST, "")
@@ -171,5 +171,5 @@ async def test_a_member_that_is_silent_at_its_address_did_not_go_away(lab: Lab) 
     task = await lab.submit(Strategy.AUTO, policy=BY_HAND)
     lab.world.nodes[task.total[1]].address = "127.77.9.9"
     failed = (await lab.drive()).steps_of(task.total[0])[6].desc
-    assert f"{task.total[1]} is in the cluster, but does not answer at http://127.77.0." in failed
+    assert f"{task.total[1]} is in the cluster, but is not responding at http://127.77.0." in failed
     assert "`shardlift cluster adopt lab-1 http://127.77.0." in failed

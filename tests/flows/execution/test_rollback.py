@@ -47,7 +47,7 @@ async def test_a_rollback_brings_back_the_data_of_the_stop_and_cannot_be_repeate
     await lab.drive()
     await assert_rolled_back(lab, await lab.service.way_back.rollback(restart))
     assert (sorted(lab.world.indices), lab.world.undone_writes > 0) == (["index-0", "index-1"], True)
-    with pytest.raises(RefusedError, match="has rolled back already"):
+    with pytest.raises(RefusedError, match="has already been rolled back"):
         await lab.service.way_back.rollback(upgrade)
 
 
@@ -93,16 +93,16 @@ async def test_a_busy_cluster_is_asked_again_for_its_repositories(lab: Lab, upgr
 async def test_a_cluster_that_does_not_answer_rolls_back(lab: Lab, upgrade: Task) -> None:
     for name in upgrade.total:
         lab.world.kill_node(name)
-    with pytest.raises(RefusedError, match="may still need its kept files: it does not answer"):
+    with pytest.raises(RefusedError, match="may still need its rollback data: it is not responding"):
         await lab.service.way_back.finalize(upgrade)
     await assert_rolled_back(lab, await lab.service.way_back.rollback(upgrade))
 
 
-@pytest.mark.parametrize("trouble", ["has changed", "does not answer"])
+@pytest.mark.parametrize("trouble", ["has changed", "is not responding"])
 async def test_no_node_stops_unless_all_can_return(lab: Lab, upgrade: Task, trouble: str) -> None:
     lab.world.nodes[DATA].kept[upgrade.id].damaged = trouble == "has changed"
-    lab.world.nodes[DATA].reachable = trouble != "does not answer"
-    with pytest.raises(RefusedError, match=f"cannot roll back: .*{DATA} {trouble}"):
+    lab.world.nodes[DATA].reachable = trouble != "is not responding"
+    with pytest.raises(RefusedError, match=f"cannot be rolled back: .*{DATA} {trouble}"):
         await lab.service.way_back.rollback(upgrade)
     assert (await lab.service.tasks(lab.cluster.id)).total == 1
 
@@ -154,7 +154,7 @@ async def test_finalize_frees_the_files_also_of_a_host_that_comes_back_later(lab
     lab.world.nodes[DATA].reachable = False
     (left,) = (await lab.service.way_back.finalize(upgrade)).left
     assert (DATA in left, keeping(lab)) == (True, {DATA})
-    with pytest.raises(RefusedError, match="finalize` has freed them"):
+    with pytest.raises(RefusedError, match="finalize` deleted it"):
         await lab.service.way_back.rollback(upgrade)
     lab.world.repair()
     await lab.drive()
@@ -173,13 +173,13 @@ async def test_a_host_that_is_lost_in_the_upgrade_keeps_finalize_from_freeing_an
     await lab.service.abort(task.id)
     with pytest.raises(RefusedError, match=f"has not finished, and {DATA} is not in the cluster") as refusal:
         await lab.service.way_back.finalize(task)
-    assert ("lost for good" in refusal.value.remedy, keeping(lab)) == (True, {MASTER, DATA})
+    assert ("permanently lost" in refusal.value.remedy, keeping(lab)) == (True, {MASTER, DATA})
 
 
 async def test_a_rolling_upgrade_keeps_nothing(fast_home: Path) -> None:
     async with open_lab(fast_home) as lab:
         task = await lab.submit()
         await lab.crash_at("journaled", task.total[0], SubStep.NODE_REPLACEMENT)
-        with pytest.raises(RefusedError, match="a rolling upgrade keeps none"):
+        with pytest.raises(RefusedError, match="a rolling upgrade saves none"):
             await lab.service.way_back.rollback(task)
         assert keeping(lab) == set()

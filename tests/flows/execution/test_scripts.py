@@ -82,7 +82,7 @@ async def test_a_script_that_something_ended_is_an_error_and_runs_again(home: Pa
     kill = (  # a minimal system has no pkill
         "read -r _ _ _ _ _ leader _ </proc/$$/stat; test -e ~/again || { touch ~/again; kill -KILL $leader 0; }"
     )
-    with pytest.raises(DriverError, match="something has ended the script on data-1, perhaps a reboot"):
+    with pytest.raises(DriverError, match="the script on data-1 was terminated, possibly by a reboot"):
         await run(kill)
     assert (await run(kill)).code == 0
     assert (home / "again").exists()
@@ -107,4 +107,4 @@ async def test_a_user_without_a_home_is_an_error(monkeypatch: pytest.MonkeyPatch
     monkeypatch.setenv("HOME", "/nonexistent")
     with pytest.raises(DriverError, match="the script cannot run on data-1") as caught:
         await run("true")
-    assert "home folder" in (caught.value.remedy or "")
+    assert "home directory" in (caught.value.remedy or "")

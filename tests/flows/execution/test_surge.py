@@ -62,7 +62,9 @@ async def test_every_copy_moves_once(lab: Lab) -> None:
     await lab.drive()
     await assert_as_before(lab, task)
     held = (await lab.task(task)).steps_of(last.name)[SubStep.ALLOCATION_HOLD]
-    assert held.desc.startswith("Replicas wait for the node"), "it returns with the data of the spare node"
+    assert held.desc.startswith("Replicas are held until the node rejoins"), (
+        "it returns with the data of the spare node"
+    )
     assert lab.effects_of("create") == [last.spare]
     assert lab.effects_of("hand over") == [last.name]
     assert lab.copied.total() <= 1.02 * data_bytes(lab), "the last node takes over the data folder of the spare node"
@@ -239,5 +241,5 @@ async def test_a_new_task_reports_that_it_waits_for_the_old_spare_node(lab: Lab)
     await repaired(lab, second)
     again = await lab.submit(Strategy.IN_PLACE)
     async with lab.driven():
-        await lab.until_blocked(again, "the spare node to lose its shards, so that Shardlift can remove it")
+        await lab.until_blocked(again, "the spare node to be evacuated, so that Shardlift can remove it")
         assert (await lab.task(again)).status is TaskStatus.RUNNING

@@ -78,7 +78,7 @@ async def failed(lab: Lab, at: int) -> tuple[Task, str]:
 
 async def test_the_node_runs_its_old_version_until_the_retry(lab: Lab, hosts: Hosts) -> None:
     task, name = await failed(lab, 1)
-    assert f"{name} runs {OLD.reference} again; a retry upgrades it anew" in str(task.fail_message)
+    assert f"{name} was reverted to {OLD.reference}; a retry upgrades it again" in str(task.fail_message)
     assert lab.world.nodes[name].up
     assert lab.versions() == {"2.19.4", "3.4.0"}
     rows = {row.order: row.status for row in task.steps if row.node == name}
@@ -91,7 +91,7 @@ async def test_the_node_runs_its_old_version_until_the_retry(lab: Lab, hosts: Ho
 
 async def test_the_last_node_cannot_go_back(lab: Lab, hosts: Hosts) -> None:
     task, name = await failed(lab, -1)
-    assert f"{name} cannot go back to its old version, because the other nodes run" in str(task.fail_message)
+    assert f"{name} cannot be reverted, because the other nodes run" in str(task.fail_message)
 
 
 @pytest.mark.parametrize(
@@ -117,9 +117,7 @@ def test_new_nodes_refuse_an_older_major_version_and_new_elasticsearch_any_older
 async def test_a_node_whose_old_version_refuses_the_data_keeps_the_new_one(lab: Lab, hosts: Hosts) -> None:
     hosts.error = DriverError("cannot downgrade a node")
     task, name = await failed(lab, 0)
-    assert f"{name} cannot go back to its old version (cannot downgrade a node); it needs a repair" in str(
-        task.fail_message
-    )
+    assert f"{name} could not be reverted (cannot downgrade a node), and needs manual repair" in str(task.fail_message)
     assert lab.world.nodes[name].image_id == NEW.id
 
 
@@ -157,15 +155,15 @@ async def test_a_node_whose_engine_did_not_change_only_starts_again(lab: Lab, ho
     lab.fault = refuse
     failed = await lab.drive()
     lab.fault = lambda *_point: None
-    assert f"{name} runs its old version again; a retry upgrades it anew" in str(failed.fail_message)
+    assert f"{name} was reverted to its old version; a retry upgrades it again" in str(failed.fail_message)
     assert (hosts.reverted, lab.world.nodes[name].up) == (0, True)
 
 
 async def test_files_stay_as_they_are_if_the_old_version_cannot_be_had(lab: Lab, hosts: Hosts) -> None:
     """A person may have repaired files of the new version."""
-    hosts.error = CannotRevertError("it did not start before either")
+    hosts.error = CannotRevertError("it also failed to start before")
     task, name = await failed(lab, 0)
-    assert f"{name} cannot go back to its old version (it did not start before either)" in str(task.fail_message)
+    assert f"{name} could not be reverted (it also failed to start before)" in str(task.fail_message)
     assert [what for what, where in lab.world.effects if where == name].count("switch") == 1
 
 
@@ -181,7 +179,7 @@ async def test_a_node_that_already_runs_its_old_version_is_not_stopped(lab: Lab,
     lab.fault = reboot
     failed = await lab.drive()
     lab.fault = lambda *_point: None
-    assert f"{name} runs its old version again; a retry upgrades it anew" in str(failed.fail_message)
+    assert f"{name} was reverted to its old version; a retry upgrades it again" in str(failed.fail_message)
     assert (hosts.reverted, lab.world.nodes[name].up, lab.versions()) == (0, True, {"2.19.4"})
 
 
@@ -200,15 +198,15 @@ async def test_a_host_that_is_silent_ends_the_task_all_the_same(lab: Lab, hosts:
         await lab.clock.sleep(60)
     assert lab.clock.elapsed_s() - begun_s >= 900, "it may only reboot"
     assert failed.status is TaskStatus.FAILED
-    assert f"nobody knows whether {off} can go back: no route to host" in str(failed.fail_message)
+    assert f"Shardlift could not determine whether {off} can be reverted: no route to host" in str(failed.fail_message)
 
 
 async def test_an_error_in_shardlift_itself_ends_the_task_all_the_same(lab: Lab, hosts: Hosts) -> None:
     hosts.error = KeyError("unit")
     with capture_logs() as logs:  # to print the traceback takes seconds
         task, name = await failed(lab, 0)
-    assert "the way back broke" in {line["event"] for line in logs}
-    assert f"{name} did not go back, because of an error in Shardlift itself" in str(task.fail_message)
+    assert "node recovery failed" in {line["event"] for line in logs}
+    assert f"{name} was not reverted, because of an internal error in Shardlift" in str(task.fail_message)
 
 
 @pytest.mark.lab(nodes=6)
@@ -224,5 +222,5 @@ async def test_all_nodes_of_a_batch_go_back(lab: Lab, hosts: Hosts) -> None:
     lab.fault = refuse
     failed = await lab.drive()
     lab.fault = lambda *_point: None
-    assert [f"{name} runs {OLD.reference} again" in str(failed.fail_message) for name in both] == [True, True]
+    assert [f"{name} was reverted to {OLD.reference}" in str(failed.fail_message) for name in both] == [True, True]
     assert all(lab.world.nodes[name].up for name in both)

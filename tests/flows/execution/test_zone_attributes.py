@@ -66,7 +66,7 @@ async def test_the_check_names_the_setting_and_where_it_is(lab: Lab) -> None:
     racks(lab, "configured")
     report = await lab.service.check_move(migrate(lab))
     (finding,) = (one for one in report.findings if one.rule == "zone_ceiling")
-    assert f"{FORCED} is {BEFORE} in the nodes' files" in finding.evidence
+    assert f"{FORCED} is {BEFORE} in the node configuration" in finding.evidence
     assert report.forecast is not None
     assert report.forecast.waiting == 0, "the dry run puts the nodes into their new rack"
 

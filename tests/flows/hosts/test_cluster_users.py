@@ -81,7 +81,7 @@ def test_a_group_that_a_crash_left_is_used(accounts: SystemUsers, cluster_id: st
 
 
 def test_without_useradd_the_error_says_what_to_do(cluster_id: str, tmp_path: Path) -> None:
-    with pytest.raises(DriverError, match="this machine has no program useradd") as raised:
+    with pytest.raises(DriverError, match="useradd is not installed on this machine") as raised:
         SystemUsers("", tmp_path / "users.lock", programs=str(tmp_path)).of_cluster(cluster_id)
     assert "SHARDLIFT_NODE_USER" in str(raised.value.remedy)
 
@@ -90,7 +90,7 @@ async def test_without_useradd_an_older_node_keeps_its_user_and_a_new_one_is_ref
     with open_home() as home:
         host = FakeHost(home, node_user="nobody")
         accounts = SystemUsers("", tmp_path / "users.lock", programs=str(tmp_path))
-        with pytest.raises(DriverError, match="no program useradd"):
+        with pytest.raises(DriverError, match="useradd is not installed"):
             accounts.of_node(NodePaths(host.root))
         await host.create()
         assert accounts.of_node(NodePaths(host.root)) == node_user("nobody")
@@ -100,7 +100,7 @@ def test_a_user_that_still_runs_something_is_kept(accounts: SystemUsers, cluster
     user = accounts.of_cluster(cluster_id)
     with subprocess.Popen(["sleep", "300"], user=user.uid, group=user.gid, extra_groups=[]) as left:
         try:
-            with pytest.raises(DriverError, match=f"still runs process {left.pid}"):
+            with pytest.raises(DriverError, match=f"still running process {left.pid}"):
                 accounts.remove(cluster_id)
         finally:
             left.kill()

@@ -37,7 +37,7 @@ async def test_a_link_is_not_followed_and_the_error_says_what_to_do(host: FakeHo
     with pytest.raises(DriverError) as raised:
         await host.driver.process(host.node)
     assert f"{host.root / 'data'}: {link.name} is a link" in raised.value.message
-    assert "make sure that no engine runs there" in (raised.value.remedy or "")
+    assert "make sure that no engine is running there" in (raised.value.remedy or "")
 
 
 @pytest.mark.parametrize(
@@ -55,13 +55,13 @@ async def test_only_a_plain_file_of_the_engines_user_is_a_lock(host: FakeHost, k
         lock.with_name("second").hardlink_to(lock)
     if kind != "other user":
         give_to_engine(host)
-    with pytest.raises(DriverError, match="is not a plain file of the engine's user"):
+    with pytest.raises(DriverError, match="is not a regular file owned by the engine's user"):
         await host.driver.process(host.node)
 
 
 async def test_a_folder_that_hides_its_lock_is_unknown(host: FakeHost) -> None:
     (host.root / "data" / "nodes").mkdir(mode=0)
-    with pytest.raises(DriverError, match="does not know whether an engine runs"):
+    with pytest.raises(DriverError, match="cannot determine whether an engine is running"):
         await host.driver.process(host.node)
     (host.root / "data" / "nodes").rmdir()
 

@@ -95,7 +95,7 @@ def test_the_agent_refuses_every_argument_that_is_not_plain(verb):
             ended = run(verb, *words)
             assert (ended.returncode, ended.stdout) == (2, ""), words
             cause, remedy = ended.stderr.splitlines()
-            assert cause.startswith("shardlift-host: the argument "), words
+            assert cause.startswith("shardlift-host: invalid argument "), words
             assert remedy.startswith("remedy: "), words
 
 
@@ -104,7 +104,7 @@ def test_the_agent_refuses_missing_and_extra_arguments(verb):
     for words in (VERBS[verb][:-1], [*VERBS[verb], "x"]):
         ended = run(verb, *words)
         assert (ended.returncode, ended.stdout) == (2, "")
-        assert f"the verb {verb} needs {len(VERBS[verb])} arguments" in ended.stderr
+        assert f"the command {verb} requires {len(VERBS[verb])} arguments" in ended.stderr
 
 
 @pytest.mark.parametrize("verb", ["", "main", "fail", "show", "install_package", "inspect;id", "rm"])
@@ -117,7 +117,7 @@ def test_the_agent_runs_no_other_verb(verb):
 def test_the_agent_accepts_ordinary_names(unit, name):
     ended = run("saved", "test-accepts-names", unit, name)
     assert ended.returncode == 1
-    assert "does not run as root" in ended.stderr
+    assert "is not running as root" in ended.stderr
 
 
 class FakeHost:
@@ -249,7 +249,7 @@ def test_the_sudoers_line_allows_only_the_agent(shardlift):
 def test_a_strange_user_gets_no_sudoers_line(shardlift, user):
     code, out, err = shardlift("host", "sudoers", "--user", user)
     assert (code, out) == (2, "")
-    assert "not the name of a user" in err
+    assert "not a valid user name" in err
 
 
 def test_the_printed_agent_is_the_program(shardlift):

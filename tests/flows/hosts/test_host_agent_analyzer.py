@@ -63,7 +63,7 @@ def java(host: AgentShell, main_class: str) -> Iterator[int]:
 def test_only_an_engine_prevents_a_reboot_or_an_installation(host: AgentShell, main_class: str, counts: bool) -> None:
     with java(host, main_class) as pid:
         assert (str(pid) in host.run("running_engines | cut -d ' ' -f 1").split()) is counts
-        assert ("another engine still runs" in host.run(f"{HERE} start_installation")) is counts
+        assert ("another engine is still running" in host.run(f"{HERE} start_installation")) is counts
 
 
 @pytest.mark.parametrize("end", ["finish", "start"], ids=["upgrade", "rollback"])

@@ -60,7 +60,7 @@ def test_an_interruption_at_any_point_harms_nothing(host: AgentShell, then: str)
     host.program("mv", MOVES)
     for moves in range(8):
         host.write("moves", str(moves), 0o666)
-        cut = "retry" in switch(host, NEW)
+        cut = "try again" in switch(host, NEW)
         assert host.run(f"{HERE} package_state").strip() == ("half-installed" if cut else "installed")
         host.write("moves", "99", 0o666)
         for version in (then, OLD):
@@ -79,9 +79,9 @@ def test_the_file_of_the_node_is_not_that_of_the_release(host: AgentShell) -> No
 def test_a_return_needs_the_backup_and_the_old_programs(host: AgentShell) -> None:
     ask = f"{HERE} describe() {{ :; }}; version={OLD}; revertible; preflight"
     assert switch(host, NEW) == ""
-    assert "the backup that the upgrade has made of es.service is gone" in host.run(ask)
+    assert "the pre-upgrade backup of es.service is missing" in host.run(ask)
     assert host.run(f"{HERE} : >$task/$unit/config.tar; {ask}") == ""
-    assert f"does not have the programs of elasticsearch {OLD}" in host.run(f"{HERE} rm -r $home/$PREVIOUS; {ask}")
+    assert f"no longer contains the programs of elasticsearch {OLD}" in host.run(f"{HERE} rm -r $home/$PREVIOUS; {ask}")
 
 
 def test_a_damaged_archive_reports_the_error_of_tar_and_changes_nothing(host: AgentShell) -> None:
@@ -93,7 +93,7 @@ def test_a_damaged_archive_reports_the_error_of_tar_and_changes_nothing(host: Ag
 @pytest.mark.parametrize("name", ["next-version/lib/own.jar", "previous-version/config/elasticsearch.yml"])
 def test_a_directory_of_the_operator_is_not_taken_for_ours(host: AgentShell, name: str) -> None:
     own = host.write(f"engine/{name}", "own")
-    assert "move it away" in switch(host, NEW)
+    assert "move it elsewhere" in switch(host, NEW)
     assert own.exists()
 
 

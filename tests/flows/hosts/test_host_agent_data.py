@@ -111,7 +111,7 @@ def test_the_running_engine_decides_whatever_the_settings_list(host):
 @pytest.mark.parametrize("node_id", ["", "n" * 22])
 def test_without_proof_nothing_moves_until_the_operator_has_emptied_the_node(host, node_id):
     before = files(host)
-    assert "cannot prove that the data in" in empty(host, node_id)
+    assert "cannot verify that the data in" in empty(host, node_id)
     assert "are unknown" in host.run(f"{UNIT} empty")
     assert files(host) == before
     host.run("mv $HOST/data/nodes $HOST/elsewhere")

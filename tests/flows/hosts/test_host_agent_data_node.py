@@ -13,5 +13,5 @@ def test_the_remedy_does_not_ask_to_change_the_unit_of_graylog() -> None:
     with agent_shell() as host:
         host.program("systemctl", SYSTEMCTL)
         said = host.run("unit=graylog-datanode.service; (installed) 2>&1; true")
-    assert "is a Data Node of Graylog" in said
+    assert "is a Graylog Data Node" in said
     assert "remedy: use --by-hand" in said

@@ -100,7 +100,7 @@ def test_dnf_also_downloads_the_installed_version(host: AgentShell) -> None:
 def test_dnf5_offers_each_version(fedora: AgentShell) -> None:
     assert fedora.run(f'{HERE} rpm_refresh; source_problem "$output"; offered').split() == ["2.19.4", "3.4.0"]
     fedora.write("dead", "")
-    assert "cannot reach its package source" in fedora.run(f'{HERE} rpm_refresh; source_problem "$output"')
+    assert "cannot reach its package repository" in fedora.run(f'{HERE} rpm_refresh; source_problem "$output"')
 
 
 @pytest.mark.parametrize(

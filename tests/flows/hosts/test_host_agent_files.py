@@ -65,7 +65,7 @@ def test_plugins_that_people_have_removed_stay_away(host: AgentShell) -> None:
 
 
 @pytest.mark.parametrize(
-    ("version", "refusal"), [("8.19.0", ""), ("7.17.29", "comes without the plugin repository-s3")]
+    ("version", "refusal"), [("8.19.0", ""), ("7.17.29", "does not include the plugin repository-s3")]
 )
 def test_a_plugin_that_has_become_a_part_of_the_engine_is_removed(host: AgentShell, version: str, refusal: str) -> None:
     """Elasticsearch 8 has it as a module, and there is no file of the plugin."""

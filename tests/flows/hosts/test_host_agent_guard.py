@@ -110,4 +110,4 @@ async def test_no_name_makes_a_note_that_root_refuses(host: AgentShell) -> None:
     lines = ["n\u00f6de\n[Service]", "ends with \\", "x" * 5000]
     await HostAgent(Passing()).note("task-1", "opensearch.service", lines)
     assert len(directives(host)) == 2
-    assert "(too long, and cut)" in guard(host)
+    assert "(truncated)" in guard(host)

@@ -178,7 +178,7 @@ def test_a_tree_that_was_cut_short_does_not_count(host: AgentShell) -> None:
     for moves in range(4):
         host.write("moves", str(moves), 0o666)
         assert "bytes" not in ask(host, "keep", "data")
-        assert "keeps no data" in ask(host, "verify")
+        assert "has no rollback data" in ask(host, "verify")
     assert ask(host, "free") == ""
     assert not [*host.folder.rglob("*kept*")]
 
@@ -194,12 +194,12 @@ def test_nothing_returns_if_a_kept_file_has_changed(host: AgentShell) -> None:
         ("kept/task/release/programs.tar", "echo >>$file"),
     ):
         host.run(f"file=$HOST/{file}; cp -p $file $HOST/saved; {harm}")
-        assert f"{Path(file).name} has changed" in ask(host, "return", FIRST)
+        assert f"{Path(file).name} was changed" in ask(host, "return", FIRST)
         host.run(f"cp -p $HOST/saved $HOST/{file}")
     assert files(host) == upgraded
     assert ask(host, "verify") == ""
     shutil.rmtree(host.folder / "disk" / KEPT)
-    assert "are gone, or their disk is not mounted" in ask(host, "verify")
+    assert "is missing, or its disk is not mounted" in ask(host, "verify")
 
 
 def test_only_an_opened_shard_counts_as_touched(host: AgentShell) -> None:
@@ -215,8 +215,8 @@ def test_only_an_opened_shard_counts_as_touched(host: AgentShell) -> None:
 def test_a_running_node_is_neither_kept_nor_returned(host: AgentShell) -> None:
     keep(host)
     host.write("active", "active")
-    assert "still runs" in ask(host, "keep", "data")
-    assert "still runs" in ask(host, "return", FIRST)
+    assert "is still running" in ask(host, "keep", "data")
+    assert "is still running" in ask(host, "return", FIRST)
     assert ask(host, "verify") == ""
 
 
@@ -232,11 +232,14 @@ def test_what_tidies_leaves_the_kept_files(host: AgentShell) -> None:
 @pytest.mark.parametrize(
     ("harm", "says"),
     [
-        ("printf '#!/bin/sh\\nexit 1' >bin/ln; chmod +x bin/ln", "has no hard links"),
-        ("mv one/nodes/0/indices elsewhere; ln -s $HOST/elsewhere one/nodes/0/indices", "nodes/0/indices is a link"),
-        ("mkdir disk/nodes/1", "has the data of several nodes"),
-        ("mv disk/nodes/0/_state elsewhere", "has no data of a node"),
-        ("echo 'path.shared_data: /more' >>engine/config/elasticsearch.yml", "outside its data folders"),
+        ("printf '#!/bin/sh\\nexit 1' >bin/ln; chmod +x bin/ln", "does not support hard links"),
+        (
+            "mv one/nodes/0/indices elsewhere; ln -s $HOST/elsewhere one/nodes/0/indices",
+            "nodes/0/indices is a symbolic link",
+        ),
+        ("mkdir disk/nodes/1", "contains the data of several nodes"),
+        ("mv disk/nodes/0/_state elsewhere", "contains no node data"),
+        ("echo 'path.shared_data: /more' >>engine/config/elasticsearch.yml", "outside its data directories"),
     ],
 )
 def test_the_check_finds_data_that_no_tree_would_have(host: AgentShell, harm: str, says: str) -> None:
@@ -258,7 +261,7 @@ def test_a_full_disk_leaves_no_tree_and_no_half_return(host: AgentShell) -> None
         fill = "cat /dev/zero >$HOST/disk/ballast"
         assert ask(host, "keep", "release") == ""
         host.run(fill)
-        assert "is too full to keep the data" in ask(host, "keep", "data")
+        assert "is too full to save the data" in ask(host, "keep", "data")
         assert not [*host.folder.rglob(KEPT)], "also on the other disk"
         os.truncate(disk / "ballast", 0)
         before = keep(host)

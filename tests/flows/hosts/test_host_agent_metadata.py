@@ -83,7 +83,7 @@ def test_a_copy_during_which_the_node_has_written_does_not_count(
 
 
 def test_metadata_that_cannot_be_copied_leaves_all_folders_empty_and_says_why(host: AgentShell) -> None:
-    assert host.run(FILL).startswith("unchecked\tthe user root finds no metadata in ")
+    assert host.run(FILL).startswith("unchecked\tthe user root found no metadata in ")
     write(host, f"{STATE}/segments_2")
     host.write("b/_state/segments_2", "real", 0)
     assert "cannot read all of it" in host.run(f"COPY_TRIES=1; {FILL}")
@@ -112,7 +112,7 @@ def test_the_heap_grows_with_the_metadata_as_far_as_the_host_has_memory(
     ("lack", "words"),
     [
         ("readlink /proc/self/ns/net >$REHEARSAL/outside", "a network of its own"),
-        ("rm $HOST/b/$COPY_MARK", "a folder in the place of {}/b"),
+        ("rm $HOST/b/$COPY_MARK", "a directory in place of {}/b"),
         ("echo 'path.repo: [/dev/null]' >>$conf/elasticsearch.yml", "a read-only view of /dev/null"),
         ("echo 'path.repo: ['$HOST/a']' >>$conf/elasticsearch.yml", ""),
     ],
@@ -122,7 +122,7 @@ def test_the_copy_starts_only_in_its_whole_sandbox(host: AgentShell, lack: str, 
     host.write("config/elasticsearch.yml", "")
     start = "{ check_sandbox; echo 'echo engine starts'; } | sh >$REHEARSAL/out"
     said = host.run(f"{HERE} {lack}; {start}; grep engine $REHEARSAL/out || {{ seconds=1; explain_rehearsal; }}")
-    cause = f"systemd does not give the copy of the node {words.format(host.folder)}, so it must not start"
+    cause = f"systemd did not give the copy of the node {words.format(host.folder)}, so it was not started"
     assert said == (f"starts\tunknown\ncause\t{cause}\n" if words else "engine starts\n")
 
 

@@ -221,7 +221,7 @@ async def test_an_engine_that_a_person_has_started_is_found_left_alone_and_ended
             assert seen is not None
             assert (seen.pid, seen.started_at_s) == (engine.pid, round(psutil.Process(engine.pid).create_time(), 2))
             assert await host.driver.start(host.node) == seen, "it runs, so no second one is started"
-            with pytest.raises(DriverError, match="still runs"):
+            with pytest.raises(DriverError, match="is still running"):
                 await host.driver.switch(host.node, host.target, key="t1", fresh_data=True)
             stopped = await host.driver.stop(host.node, timeout_s=10)
             assert (stopped.already, stopped.killed) == (False, False)
@@ -290,7 +290,7 @@ async def test_delete_leaves_no_process_and_no_file() -> None:
 async def test_a_running_node_is_not_switched() -> None:
     async with host_with() as host:
         await host.driver.start(host.node)
-        with pytest.raises(DriverError, match="still runs"):
+        with pytest.raises(DriverError, match="is still running"):
             await host.driver.switch(host.node, host.target, key="t1", fresh_data=True)
         assert await host.driver.current_image(host.node) == "img-a"
 
@@ -300,7 +300,7 @@ async def test_the_error_names_what_is_missing() -> None:
         host = FakeHost(home)
         with pytest.raises(DriverError, match="no engine"):
             await host.driver.start(host.node)
-        with pytest.raises(UsageError, match="cannot name a folder"):
+        with pytest.raises(UsageError, match="is not a valid directory name"):
             await host.driver.process(make_node("../../etc"))
         assert await host.driver.log_tail(host.node) == ()
         assert await host.driver.current_image(host.node) is None

@@ -18,7 +18,7 @@ async def test_a_local_node_returns_to_what_it_has_kept() -> None:
         host = FakeHost(home)
         driver, node, data = host.driver, host.node, host.root / "data"
         await host.create()
-        assert "has no data of a node" in (await driver.keep_problems([node]))[node.name]
+        assert "contains no node data" in (await driver.keep_problems([node]))[node.name]
         for name in ("_state/segments_1", "indices/a/0/index/_0.cfs", "indices/a/0/translog/translog.ckp"):
             (data / "nodes/0" / name).parent.mkdir(parents=True)
             (data / "nodes/0" / name).write_text("old")
@@ -36,7 +36,7 @@ async def test_a_local_node_returns_to_what_it_has_kept() -> None:
         assert await driver.data_untouched(node, key=KEY)
         (data / "nodes/0/indices/a/0/translog/translog.ckp").write_text("new")
         assert not await driver.data_untouched(node, key=KEY)
-        with pytest.raises(DriverError, match="keeps no release for this node"):
+        with pytest.raises(DriverError, match="has no saved release for this node"):
             await driver.verify_kept(replace(node, id="another"), key=KEY)
 
         await driver.return_to_kept(node, key=KEY, attempt="rollback-1")
@@ -44,7 +44,7 @@ async def test_a_local_node_returns_to_what_it_has_kept() -> None:
         # A return that breaks off remembers whether the data was untouched before it.
         ended = next(host.root.rglob("returned"))
         ended.with_name("returned.new").mkdir()
-        with pytest.raises(DriverError, match="cannot end the return"):
+        with pytest.raises(DriverError, match="cannot finish the rollback"):
             await driver.return_to_kept(node, key=KEY, attempt="rollback-2")
         (data / "nodes/0/indices/a/0/translog/translog.ckp").unlink()
         assert await driver.data_untouched(node, key=KEY)

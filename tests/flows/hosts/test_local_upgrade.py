@@ -198,9 +198,9 @@ async def test_settings_behind_a_link_are_refused_before_the_node_stops(host: Fa
     yml = host.root / "config" / "opensearch.yml"
     yml.rename(host.home / "elsewhere.yml")
     yml.symlink_to(host.home / "elsewhere.yml")
-    with pytest.raises(DriverError, match=r"opensearch\.yml is a link") as raised:
+    with pytest.raises(DriverError, match=r"opensearch\.yml is a symbolic link") as raised:
         await host.driver.backup(host.node, key=KEY)
-    assert "replace the link by a copy of the file" in str(raised.value.remedy)
+    assert "replace the link with a copy of the file" in str(raised.value.remedy)
 
 
 async def test_restore_without_a_backup_is_refused(host: FakeHost) -> None:
@@ -336,7 +336,7 @@ async def test_a_rejected_canary_gets_its_old_files_and_an_empty_disk(host: Fake
     await host.create()
     await edit(host)
     config, driver = host.root / "config", host.driver
-    with pytest.raises(DriverError, match="the backup that the upgrade has made of n1 is gone"):
+    with pytest.raises(DriverError, match="the pre-upgrade configuration backup of n1 is missing"):
         await driver.prepare_return(host.node, host.source, upgrade=KEY)
     before = {name: text for name, text in host.tree().items() if name.startswith(("config/", "engine"))}
     with (config / "opensearch.yml").open("a") as yml:

@@ -141,7 +141,7 @@ async def test_a_lost_connection_is_no_end_and_the_next_command_opens_another(si
 async def test_a_command_beyond_its_time_limit_has_an_unknown_end(site: Site) -> None:
     host = site.host()
     await host.run(["true"], timeout_s=TIME_S)
-    with pytest.raises(HostUnreachableError, match=r"`sleep 100` did not end on h1 within 0\.5 s"):
+    with pytest.raises(HostUnreachableError, match=r"`sleep 100` timed out on h1 after 0\.5 s"):
         await host.run(["sleep", "100"], timeout_s=0.5)
     assert (await host.run(["true"], timeout_s=TIME_S)).code == 0
 
@@ -159,7 +159,7 @@ async def test_unknown_and_changed_host_keys_have_different_remedies(site: Site)
     site.known.write_text("")
     unknown = await refusal(site.host())
     fingerprint = site.host_key.get_fingerprint()
-    assert f"the host key of h1 is not known: ssh-ed25519 {fingerprint}" in unknown.message
+    assert f"the host key of h1 is unknown: ssh-ed25519 {fingerprint}" in unknown.message
     assert f"`ssh -F {site.config} h1`" in str(unknown.remedy)
     for other in ("ssh-ed25519", "ecdsa-sha2-nistp256", "ssh-rsa"):  # a new installation may have another type first
         site.trust(asyncssh.generate_private_key(other))
@@ -169,13 +169,13 @@ async def test_unknown_and_changed_host_keys_have_different_remedies(site: Site)
         assert f"`ssh-keygen -R '[127.0.0.71]:{site.h1.port}' -f {site.known}`" in str(changed.remedy)
     needs.ssh()
     await asyncio.to_thread(subprocess.run, ["/bin/sh", "-ec", commands(str(changed.remedy))[0]], check=True)
-    assert "is not known" in (await refusal(site.host())).message
+    assert "is unknown" in (await refusal(site.host())).message
     assert site.bastion.address in site.known.read_text(), "the keys of other hosts stay"
 
 
 async def test_the_configuration_cannot_switch_off_the_check_of_host_keys(site: Site) -> None:
     site.configure("StrictHostKeyChecking no", "UserKnownHostsFile none")
-    assert "is not known" in (await refusal(site.host())).message
+    assert "is unknown" in (await refusal(site.host())).message
 
 
 async def test_if_ssh_records_no_keys_the_remedy_is_another_one(
@@ -226,7 +226,7 @@ async def test_the_users_own_configuration_works_as_it_does_for_ssh(
 
 async def test_an_unusable_configuration_is_explained(site: Site) -> None:
     site.config.write_text("Host *\nProxyJump h1")
-    assert "the ProxyJump of h1 leads back to it" in (await refusal(site.host())).message
+    assert "the ProxyJump of h1 forms a loop" in (await refusal(site.host())).message
     site.config.write_text("Port no-service")
     assert "line 1: Invalid Port integer value" in (await refusal(site.host())).message
     site.config.write_text("Port 22 # ours\nPort abc")
@@ -263,7 +263,7 @@ async def test_a_key_with_a_passphrase_needs_the_agent(
     make = ["ssh-keygen", "-q", "-t", "ed25519", "-N", "open sesame", "-f", site.key]
     subprocess.run(make, check=True, timeout=TIME_S)  # noqa: ASYNC221  (it asks nobody in this loop)
     locked = await refusal(site.host())
-    assert locked.message == "h1 refuses the SSH login of ops"
+    assert locked.message == "h1 rejected the SSH login of ops"
     assert f"`ssh-add {site.key}`" in str(locked.remedy)
 
     site.authorized.write_text(site.key.with_suffix(".pub").read_text())
@@ -362,7 +362,7 @@ async def test_the_log_has_each_command_and_no_secret(site: Site) -> None:
     facts, file, failure, unknown = (line[-1] for line in lines)
     assert (facts, file) == ("state running", "")
     assert "/none" in failure
-    assert "did not end" in unknown
+    assert "timed out" in unknown
     assert PASSWORD not in str(lines)
 
 

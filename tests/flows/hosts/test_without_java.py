@@ -32,11 +32,11 @@ def settings(fast_home: Path) -> Iterator[Settings]:
 def test_a_new_cluster(settings: Settings, shardlift: Callable[..., tuple[int, str, str]]) -> None:
     code, _, err = shardlift("cluster", "create", "books", "--image", "later")
     assert code == 1
-    assert "needs Java 98 to 99" in err
+    assert "requires Java 98 to 99" in err
     assert "remedy: install Java 98 to 99" in err
     assert not ImageStore(settings.images_path).is_pulled(Catalogue(settings.images_path).find("later"))
 
 
 def test_the_demo(settings: Settings) -> None:
-    with pytest.raises(DriverError, match="needs Java 98 to 99"):
+    with pytest.raises(DriverError, match="requires Java 98 to 99"):
         fetch(settings, ("later",))

@@ -30,7 +30,7 @@ async def test_a_program_runs_without_a_shell_and_without_our_settings(
     out = fast_home / "out"
     path = program(fast_home, "open(sys.argv[1], 'a').write(repr((sys.argv[2:], sorted(os.environ))) + chr(10))")
     hook = CommandHook((path, str(out), "{action}", "{node};rm", "$HOME {address}:{port}", "{other}"), 20)
-    assert "ended with code 0" in await hook.remove(NODE, None)
+    assert "exited with code 0" in await hook.remove(NODE, None)
     await hook.put_back(NODE, None)
     lines = [eval(line) for line in out.read_text().splitlines()]
     address = f"$HOME {NODE.address}:{NODE.http_port}"
@@ -43,7 +43,7 @@ async def test_a_program_runs_without_a_shell_and_without_our_settings(
 
 async def test_the_error_of_a_program_has_the_end_of_its_output(fast_home: Path) -> None:
     path = program(fast_home, "print('x' * 1_000_000); print('no such pool'); sys.exit(3)")
-    with pytest.raises(HookError, match=r"did not remove .* and ended with code 3.*no such pool") as error:
+    with pytest.raises(HookError, match=r"failed to remove .*: it exited with code 3.*no such pool") as error:
         await CommandHook((path, "{action}", "{node}"), 20).remove(NODE, None)
     assert len(error.value.message) < 700
     with pytest.raises(HookError, match="cannot run"):
@@ -53,9 +53,9 @@ async def test_the_error_of_a_program_has_the_end_of_its_output(fast_home: Path)
 async def test_a_name_is_never_an_option_of_the_program(fast_home: Path) -> None:
     node = replace(NODE, name="--force")
     path = program(fast_home, "print(sys.argv)")
-    with pytest.raises(HookError, match="would take the name --force for an option"):
+    with pytest.raises(HookError, match="would treat the name --force as an option"):
         await CommandHook((path, "{node}"), 20).remove(node, None)
-    assert "ended with code 0" in await CommandHook((path, "--node={node}"), 20).remove(node, None)
+    assert "exited with code 0" in await CommandHook((path, "--node={node}"), 20).remove(node, None)
 
 
 async def test_a_program_that_hangs_ends_with_all_its_children(fast_home: Path) -> None:

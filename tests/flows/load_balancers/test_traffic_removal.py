@@ -60,7 +60,7 @@ async def test_a_stopped_node_has_no_clients_and_returns_before_the_next_stop(la
         assert steps[node, 3].evidence["hook"] == "haproxy"
         assert steps[node, 3].evidence["pools"] == ["nodes"]
         assert steps[node, 3].evidence["in_flight"] == 0
-        assert "Clients use it again" in steps[node, 11].desc
+        assert "It is receiving client traffic again" in steps[node, 11].desc
 
 
 async def test_a_node_that_someone_else_removed_stays_removed(lab: Lab) -> None:
@@ -243,7 +243,7 @@ async def test_a_hook_needs_nodes_of_its_types(lab: Lab) -> None:
 
 async def test_the_hook_cannot_change_while_a_task_runs(lab: Lab) -> None:
     task = await restart(lab)
-    with pytest.raises(BusyError, match="cannot change the traffic hook"):
+    with pytest.raises(BusyError, match="cannot be changed while a task is running"):
         await lab.service.set_hook(lab.cluster.id, None)
     await lab.service.abort(task.id)
     await lab.drive()

@@ -148,7 +148,7 @@ def test_the_sdk_upgrades_from_the_images_through_a_failure_to_success(server: R
     assert (failed["status"], failed["executeTimes"], bool(failed["failMessage"])) == ("FAILED", "1", True)
     states = [step["status"] for step in failed["currentNodeDetail"]]
     assert states == ["SUCCESS"] * 10 + ["FAILED", "WAITING", "WAITING"]
-    assert "ended before it answered" in failed["currentNodeDetail"][10]["desc"]
+    assert "exited before it responded" in failed["currentNodeDetail"][10]["desc"]
     assert shown(css, cluster)["actions"] == []
 
     node.starts = True
@@ -307,7 +307,7 @@ def test_otcextensions_upgrades_with_a_retry_aborts_replaces_and_restarts(server
     css.update_cluster_kernel(cluster.id, SAME.id, "same", True, "css_agency")
     failed = newest()
     assert (failed.status, failed.execute_times) == ("FAILED", "1")
-    assert "the engine process ended before it answered" in failed.fail_message
+    assert "the engine process exited before it responded" in failed.fail_message
     node.starts = True
     css.retry_cluster_upgrade_job(cluster.id, failed.id)
     assert css.wait_for_cluster(cluster.id, timeout=60, wait=WAIT_S)

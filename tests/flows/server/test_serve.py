@@ -121,7 +121,7 @@ def test_a_home_is_free_after_its_server_was_killed_and_a_person_reads_words(fas
     with os.fdopen(main) as screen, started(fast_home, stderr=terminal, host="127.0.0.2"):
         os.close(terminal)
         lines = [screen.readline()]
-        while "Ctrl-C stops it" not in lines[-1]:
+        while "Ctrl-C to stop" not in lines[-1]:
             lines.append(screen.readline())
         assert not [line for line in lines if line.startswith("{") or "SHARDLIFT_TLS_CERT_FILE" in line]
         now = tomllib.loads(credentials.read_text())["default"]
@@ -141,5 +141,5 @@ def test_serve_refuses_a_used_port_and_an_unusable_receiver_before_it_says_that_
     assert not re.search("serving|serves", out + err)
     monkeypatch.setenv("SHARDLIFT_NOTIFY_APPRISE", "nope://hush")
     code, _, err = shardlift("serve", "--port", "0")
-    assert (code, "Apprise does not understand URL 1 of SHARDLIFT_NOTIFY_APPRISE" in err) == (2, True), err
+    assert (code, "URL 1 in SHARDLIFT_NOTIFY_APPRISE is not a valid Apprise URL" in err) == (2, True), err
     assert not re.search("serving|hush|Traceback|Warning", err)

@@ -77,11 +77,11 @@ def test_a_server_speaks_tls_and_takes_renewed_files(
         ("cert missing", "SHARDLIFT_TLS_CERT_FILE", "No such file"),
         ("key missing", "SHARDLIFT_TLS_KEY_FILE", "No such file"),
         ("cert is a folder", "SHARDLIFT_TLS_CERT_FILE", "Is a directory"),
-        ("cert is endless", "SHARDLIFT_TLS_CERT_FILE", "more than 1048576 bytes"),
+        ("cert is endless", "SHARDLIFT_TLS_CERT_FILE", "larger than 1048576 bytes"),
         ("cert is none", "SHARDLIFT_TLS_CERT_FILE", "no PEM certificate"),
         ("key is none", "SHARDLIFT_TLS_KEY_FILE", "no PEM private key"),
         ("key encrypted", "SHARDLIFT_TLS_KEY_FILE", "is encrypted"),
-        ("key of another", "SHARDLIFT_TLS_KEY_FILE", "does not belong to the certificate"),
+        ("key of another", "SHARDLIFT_TLS_KEY_FILE", "does not match the certificate"),
     ],
 )
 def test_the_server_does_not_start_with_wrong_files(
@@ -120,13 +120,13 @@ def test_a_certificate_that_may_not_work_is_a_warning(authority: Authority) -> N
     assert check_files(authority.issue(), "0.0.0.0", NOW) == ()
     assert check_files(authority.issue(), "css.example.org", NOW) == ()
     for host in ("127.0.0.2", "example.com", "a.css.example.org"):
-        assert "does not name" in check_files(authority.issue(), host, NOW)[0]
+        assert "is not valid for" in check_files(authority.issue(), host, NOW)[0]
     assert "expired at" in check_files(authority.issue(until=NOW - timedelta(days=1)), "127.0.0.1", NOW)[0]
     assert "expires at" in check_files(authority.issue(until=NOW + timedelta(days=5)), "127.0.0.1", NOW)[0]
     assert "not valid before" in check_files(authority.issue(), "127.0.0.1", NOW - timedelta(days=2))[0]
     files = authority.issue()
     files.key.chmod(0o644)
-    assert "can read the private key" in check_files(files, "127.0.0.1", NOW)[0]
+    assert "the private key is world-readable" in check_files(files, "127.0.0.1", NOW)[0]
 
 
 def test_an_authority_that_cannot_be_read_is_named(fast_home: Path) -> None:

@@ -91,9 +91,9 @@ async def test_the_next_create_continues_one_that_was_killed(fast_home: Path, ca
         before = await service.cluster("books")
         assert before.status is ClusterStatus.CREATING
         assert len(await service.node_states(before)) == 3, "also without any node"
-        with pytest.raises(BusyError, match="not complete yet"):
+        with pytest.raises(BusyError, match="still being created"):
             await service.upgrade(UpgradeRequest(before.id, NEW))
-        with pytest.raises(UsageError, match="had other options"):
+        with pytest.raises(UsageError, match="used different options"):
             await service.create_cluster(request(project_id, groups=(NodeGroup(InstanceType.ESS, 4),)))
 
         made = await service.create_cluster(request(project_id))
@@ -189,7 +189,7 @@ async def test_no_task_begins_on_a_cluster_that_is_being_deleted(fast_home: Path
         await slow.entered.wait()
         with pytest.raises(BusyError, match="is being deleted"):
             await other.upgrade(UpgradeRequest(made.id, NEW))
-        with pytest.raises(BusyError, match="another process works on this cluster"):
+        with pytest.raises(BusyError, match="another process is working on this cluster"):
             await other.delete_cluster(made.id)
         slow.go.set()
         await deleting

@@ -64,7 +64,7 @@ class Sandboxes(SimDriver):
 
     async def rehearse_rollback(self, node: Node, *, key: str) -> Rehearsal:
         assert key in self._node(node).kept
-        with doing(node.name, "rehearses the rollback"):
+        with doing(node.name, "rehearsing the rollback"):
             await asyncio.sleep(self.duration_s)
         if isinstance(self.result, DriverError):
             raise self.result
@@ -95,7 +95,7 @@ async def test_the_web_ui_shows_the_rehearsal_and_can_skip_it(views: Views) -> N
     path = f"/tasks/{(await upgraded(views))[0].id}/rollback"
     assert "Skip the rehearsal" in await views.page(path)
     job = (await views.browser.press(path, confirm="lab-1")).headers["location"]
-    assert "rehearses the rollback" in await views.page(job)
+    assert "rehearsing the rollback" in await views.page(job)
     await asyncio.sleep(Sandboxes.duration_s)
     assert "node.pem has expired" in await views.page(job)
     started = await views.browser.press(path, confirm="lab-1", unrehearsed="yes")

@@ -36,7 +36,7 @@ async def test_an_upgrade_path_to_another_image_of_the_version_is_one_hop(lab: L
     report = await lab.service.upgrade_paths.plan(lab.cluster, UpgradeRequest(lab.cluster.id, PATCHED.id))
     assert [hop.hop.image.id for hop in report.hops] == [PATCHED.id]
     assert report.blocking == ()
-    with pytest.raises(RefusedError, match="runs this image already"):
+    with pytest.raises(RefusedError, match="already runs this image"):
         await lab.service.upgrade_paths.plan(lab.cluster, UpgradeRequest(lab.cluster.id, OLD.id))
 
 

@@ -80,4 +80,4 @@ def test_finalize_is_refused_while_only_some_nodes_have_returned(template: Path)
     )
     verdict = played(template, *mishaps, nodes=(NodeDraw(("ingest",), "zone-a", 2.0), BOTH))
     assert verdict.outcome == "rollback"
-    assert any("may still need its kept files" in line for line in verdict.transcript)
+    assert any("may still need its rollback data" in line for line in verdict.transcript)

@@ -136,7 +136,7 @@ async def test_it_gives_way_to_a_task_that_prepares_its_hosts(slow: Slow) -> Non
         await slow.starts.wait()
         await slow.world.upgrade()
         assert ((await slow.end_of(job)).error.message, slow.removed) == (
-            "the comparison has given way to other work on the cluster",
+            "the comparison was stopped to allow other work on the cluster",
             [True],
         )
 
@@ -155,7 +155,7 @@ async def test_another_process_waits_and_does_not_go_on_without_the_queries(slow
     assert [len((await one.work(JobKind)).with_job) for one in (service.leases, other)] == [1, 0]
     service.comparisons.private.of_job.clear()
     async with slow.runner():
-        assert "only in the memory" in (await slow.end_of(job)).error.message
+        assert "only held in memory" in (await slow.end_of(job)).error.message
     assert (slow.starts.is_set(), slow.removed) == (False, [True])
 
 
@@ -163,20 +163,20 @@ async def test_no_value_reaches_database_or_log_even_through_a_bug(slow: Slow, c
     slow.failure = KeyError(SECRET)
     async with slow.runner():
         error = (await slow.end_of(await slow.begin())).error
-    assert error.message.startswith("an unexpected KeyError at run.py:")
+    assert error.message.startswith("unexpected KeyError at run.py:")
     assert SECRET not in f"{await rows_now(slow.world.service.store.database)}{capsys.readouterr()}"
 
 
 @pytest.mark.parametrize(
     ("request_", "kind", "words"),
     [
-        (CompareRequest("opensearch:1.3.20"), RefusedError, "cannot start on the data"),
+        (CompareRequest("opensearch:1.3.20"), RefusedError, "cannot start with the data"),
         (CompareRequest(NEW, on="nowhere"), UsageError, "no node of"),
         (CompareRequest(NEW, ("nothing*",)), UsageError, "there is no such index"),
         (CompareRequest(NEW, queries="DELETE books"), UsageError, "line 1: not a search"),
-        (CompareRequest(NEW, fail_on=("aplication",)), UsageError, "unknown kind of finding 'aplication'"),
-        (CompareRequest(NEW, listen_s=1e9), UsageError, "so long"),
-        (CompareRequest(NEW), RefusedError, "has no room for a sandbox: it has 1.0 GiB of free memory"),
+        (CompareRequest(NEW, fail_on=("aplication",)), UsageError, "unknown finding type 'aplication'"),
+        (CompareRequest(NEW, listen_s=1e9), UsageError, "capture duration is out of range"),
+        (CompareRequest(NEW), RefusedError, "has insufficient resources for a sandbox: it has 1.0 GiB of free memory"),
     ],
 )
 async def test_a_request_that_cannot_work_stores_nothing(slow: Slow, request_, kind, words: str) -> None:
@@ -223,7 +223,7 @@ async def test_only_the_owner_gets_values_and_only_on_request(slow: Slow) -> Non
     assert lines[0].endswith("1 finding affects your application.")
     assert {"    2.19.4   1,325 hits", "Skipped queries  1 in total. line 3 (not a search)"} <= set(lines)
     checked = await slow.world.call("POST", f"/api/v1/clusters/{cluster}/checks", body={"image": NEW})
-    (fact,) = (one for one in checked.json()["summary"]["facts"] if one["label"] == "Answers")
+    (fact,) = (one for one in checked.json()["summary"]["facts"] if one["label"] == "Query results")
     assert fact["answer"] == "1 finding affects your application"
 
 
@@ -245,7 +245,7 @@ async def test_the_page_begins_shows_and_stops_a_comparison(slow: Slow) -> None:
     async with slow.runner():
         address = (await owner.press(f"{url}/compare", image=NEW, queries=REQUEST.queries)).headers["location"]
         await slow.starts.wait()
-        assert "Shardlift compares the answers" in (await owner.get(address)).text
+        assert "Comparing the query results" in (await owner.get(address)).text
         await owner.press(f"{address}/abort")
-    assert "has ended without a verdict" in (await owner.get(f"{address}/report")).text
+    assert "ended without a result" in (await owner.get(f"{address}/report")).text
     assert address in (await owner.get(f"{url}/compare")).text

@@ -103,6 +103,6 @@ async def test_a_move_speaks_of_both_hosts(lab: Lab, driver: NotingDriver) -> No
     assert "address" not in task.steps[SubStep.NODE_START].desc
     restored = (await lab.drive()).steps[SubStep.CONFIGURATION_RESTORATION].desc
     assert f"its address is {host.address}" in restored
-    assert "no setting" not in restored
+    assert "no settings" not in restored
     assert {*driver.notes} == {host.source, host.address}
     assert "only one of these hosts" in "\n".join(driver.notes[host.address])

@@ -127,7 +127,7 @@ async def test_an_impatient_request_gets_a_task_that_prepares_and_says_so(slow: 
         now = await slow.until_blocked(task, "rehearses")
         assert now.waits.evidence["hosts"] == {slow.cluster.nodes[0].name: "rehearses"}
         assert {row.status for row in now.steps} == {StepStatus.WAITING}
-        assert "It waits for its hosts to be prepared (" in UpgradeDetailInfo.of(now, NEW).current_node_detail[0].desc
+        assert "Waiting for its hosts to be prepared (" in UpgradeDetailInfo.of(now, NEW).current_node_detail[0].desc
         assert (slow.world.effects, slow.world.persistent) == ([], {})
         await driving
     assert (await slow.assert_upgraded(task.id)).to_prepare is None
@@ -171,7 +171,7 @@ async def test_a_client_that_has_left_starts_no_task(slow: Lab, seconds: float) 
     async def gone() -> bool:
         return True
 
-    with pytest.raises(ShardliftError, match="the client has left"):
+    with pytest.raises(ShardliftError, match="the client disconnected"):
         await impatiently(slow, Patience(seconds, gone))
     assert ((await slow.service.tasks(slow.cluster.id)).total, hosts_of(slow).calls[-1]) == (0, "tidy")
 

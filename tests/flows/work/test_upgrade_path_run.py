@@ -130,11 +130,11 @@ async def test_an_impossible_later_hop_blocks_the_first(lab: Lab) -> None:
     driver = lab.service.backend.driver("sim")
 
     async def java_problem(image: object) -> str | None:
-        return "opensearch:3.4.0 needs Java 21 to 25; found: none" if image == OS_3 else None
+        return "opensearch:3.4.0 requires Java 21 to 25; found: none" if image == OS_3 else None
 
     driver.java_problem = java_problem  # type: ignore[method-assign]
     lab.service.backend.driver = lambda _name: driver  # type: ignore[method-assign]
-    with pytest.raises(RefusedError, match=r"cannot begin the 3 hops to opensearch:3\.4\.0") as refused:
+    with pytest.raises(RefusedError, match=r"cannot start the 3 hops to opensearch:3\.4\.0") as refused:
         await begin(lab)
     assert {one.rule for one in refused.value.findings} == {"java_available"}
     assert (await lab.service.tasks(lab.cluster.id)).total == 0
@@ -189,7 +189,7 @@ async def test_an_upgrade_path_rebuilds_indices_between_its_hops_if_it_may(lab: 
                 waits.add(path.waiting_for.partition(" cannot")[0])
             await lab.clock.sleep(1)
     assert path.status is UpgradePathStatus.SUCCESS
-    assert waits == {f"new indices, because {image.reference}" for image in (OS_2, OS_3)}
+    assert waits == {f"indices to be rebuilt, because {image.reference}" for image in (OS_2, OS_3)}
     assert await images_of_tasks(lab) == [*ALL_HOPS, OS_3.reference]
     assert {*lab.world.indices} == {"rebuilt-2-index-0", "rebuilt-2-index-1"}
     assert {name: count(lab.world, f"rebuilt-2-{name}") for name in before} == before
@@ -323,9 +323,9 @@ async def test_aborting_an_upgrade_path_ends_its_task_too(lab: Lab) -> None:
 async def test_a_waiting_upgrade_path_allows_restarts_but_no_other_upgrade(lab: Lab) -> None:
     await begin(lab)
     await run(lab)
-    with pytest.raises(BusyError, match="on an upgrade path"):
+    with pytest.raises(BusyError, match="already has a running upgrade path"):
         await lab.service.upgrade(request(lab, image=OS_2.reference))
-    with pytest.raises(BusyError, match="on an upgrade path"):
+    with pytest.raises(BusyError, match="already has a running upgrade path"):
         await begin(lab)
     assert (await lab.service.move(RestartRequest(lab.cluster.id))).status is TaskStatus.RUNNING
 
@@ -337,7 +337,7 @@ async def test_a_failed_hop_stops_the_upgrade_path_until_the_retry(lab: Lab) -> 
     stopped = await run(lab, Lab.drive)
     assert (stopped.status, stopped.begun) == (UpgradePathStatus.RUNNING, 1)
     assert stopped.waiting_for is not None
-    assert "hop 1 has failed" in stopped.waiting_for
+    assert "hop 1 failed" in stopped.waiting_for
     assert f"task retry {begun.task_id}" in stopped.waiting_for
     assert (stopped.waits.kind, stopped.waits.actions) == (
         WaitKind.HOP_FAILED,

@@ -94,7 +94,7 @@ async def killed_during_the_program(home: Path, server: Server, task_id: str) ->
         assert time.monotonic() < end_s, task["blocked_by"]
         if (task["waits"] or {"kind": ""})["kind"] == "approval":
             command(home, "task", "approve", task_id)
-        if not killed and "your program" in (task["blocked_by"] or ""):
+        if not killed and "your script" in (task["blocked_by"] or ""):
             server.kill()
             await asyncio.to_thread(server.start)
             killed = True

@@ -319,7 +319,7 @@ def test_a_node_that_cannot_read_the_repository_is_named(site_of: OpenSite, shar
         site = Site("fresh", "opensearch", cluster, shardlift, monkeypatch)
         site.adopt()
         site.app.admin("PUT _snapshot/copy", {"type": "fs", "settings": {"location": "copy", "readonly": True}})
-        assert "on node-2. That node does not see the repository's files" in site.restore(code=1)
+        assert "on node-2. That node cannot see the repository's files" in site.restore(code=1)
 
 
 def test_a_repository_of_the_other_engine_is_not_called_broken(site_of: OpenSite) -> None:

@@ -195,7 +195,7 @@ async def test_a_partial_snapshot_makes_no_backup_younger(prod: Prod) -> None:
     await prod.rest("PUT", "/lost?wait_for_active_shards=0", nowhere)
     assert (await prod.take("main", "part", partial=True))["state"] == "PARTIAL"
     blocked, warned = await prod.findings()
-    assert (blocked.subject, "the newer part lacks shards" in warned.evidence) == ("lost", True)
+    assert (blocked.subject, "the newer part is missing shards" in warned.evidence) == ("lost", True)
     assert await prod.newest("orders") == "whole"
 
 
@@ -205,7 +205,7 @@ async def test_snapshots_of_another_cluster_are_no_backup(prod: Prod) -> None:
     await prod.take("main", "theirs", metadata=dict.fromkeys(ours.get("metadata", ()), "another-cluster"))
     assert await prod.newest("orders") == "ours"
     await prod.rest("DELETE", "/_snapshot/main/ours")
-    assert "theirs was taken of another cluster" in (await prod.blocked()).evidence
+    assert "theirs belongs to a different cluster" in (await prod.blocked()).evidence
 
 
 async def test_a_read_only_repository_is_no_backup(prod: Prod) -> None:

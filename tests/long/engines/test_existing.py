@@ -35,8 +35,8 @@ def test_the_verdict_on_a_secured_cluster_with_the_smallest_role(
         assert (report["cluster"], report["running"], report["nodes"]) == ("books", [reference], 3)
         assert report["indices"] == len(cluster.call("GET", "/_cat/indices?format=json&expand_wildcards=all").json())
         assert report["target"].startswith(target)
-        assert "books can go to" in page.read_text()
-        assert "books can go to" in shardlift(*words)[1]
+        assert "books can be upgraded to" in page.read_text()
+        assert "books can be upgraded to" in shardlift(*words)[1]
         code, refused, _ = shardlift(*words, "--backup-check", "--json")
         assert (code, ("indices_backed_up", "block") in _found(refused)) == (3, True)
         _removed_settings(shardlift, cluster, words, reference)
@@ -73,12 +73,12 @@ def _removed_settings(shardlift, cluster: SecuredCluster, words: tuple[str, ...]
 def _refusals(shardlift, monkeypatch, cluster: SecuredCluster, ca: tuple[str, str]) -> None:
     url = cluster.nodes[0].url
     for code, words, says in (
-        (1, (url, *ca), "refuses the login"),
-        (2, (url, "--user", LOGIN[0]), "an authority that this machine does not know"),
+        (1, (url, *ca), "rejected the credentials"),
+        (2, (url, "--user", LOGIN[0]), "an untrusted CA"),
         (2, (url.replace("https", "http"), "--user", LOGIN[0]), "if the cluster uses TLS"),
     ):
         found = shardlift("check", *words, "--to", "opensearch:3.4.0")
         assert (found[0], says in found[2]) == (code, True), found[2]
     monkeypatch.setenv("SHARDLIFT_CLUSTER_PASSWORD", "wrong")
     code, _, err = shardlift("check", url, "--user", LOGIN[0], *ca, "--to", "opensearch:3.4.0")
-    assert (code, "check the user and the password" in err) == (1, True)
+    assert (code, "check the username and password" in err) == (1, True)

@@ -101,7 +101,7 @@ async def test_the_remedies_of_a_taken_name_and_of_a_block_that_stays() -> None:
         wanted, begun = Rebuild("books", "rebuilt-7-books"), asyncio.Event()
         work = Reindexing(real.engine, SystemClock(), lambda: None, lambda _, total: begun.set() if total else None)
         await ask(client, "PUT", f"/{wanted.new}")
-        with pytest.raises(RefusedError, match="another index has it") as taken:
+        with pytest.raises(RefusedError, match="which is already in use") as taken:
             await work.rebuild(wanted)
         await ask(client, *request_in(taken.value.remedy))
 
@@ -109,7 +109,7 @@ async def test_the_remedies_of_a_taken_name_and_of_a_block_that_stays() -> None:
         working = asyncio.create_task(work.rebuild(wanted))
         await asyncio.wait({working, asyncio.create_task(begun.wait())}, return_when=asyncio.FIRST_COMPLETED)
         await ask(client, "PUT", "/_cluster/settings", {"persistent": {"cluster.blocks.read_only": True}})
-        with pytest.raises(ShardliftError, match="may still refuse writes") as left:
+        with pytest.raises(ShardliftError, match="may still reject writes") as left:
             await working
         await ask(client, "PUT", "/_cluster/settings", {"persistent": {"cluster.blocks.read_only": None}})
         assert not (await client.call(Call("PUT", "/books/_doc/new", b"{}"))).ok

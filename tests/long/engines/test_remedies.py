@@ -94,7 +94,7 @@ async def disks_above_the_watermark(managed: ManagedCluster) -> None:
     marks = {f"{mark}.low": f"{free + 2**36}b", f"{mark}.high": "1mb", f"{mark}.flood_stage": "1kb"}
     await managed.rest(*persistent(**marks))
     found = await managed.refused(_TARGET, _IN_PLACE, {"disk_watermarks"})
-    assert all(f"raise {mark}.low and the watermarks above it" in one.remedy for one in found)
+    assert all(f"raise {mark}.low and the higher watermarks" in one.remedy for one in found)
     await managed.rest(*persistent(**dict.fromkeys(marks)))
     await managed.passes(_TARGET, _DRAIN)
 
@@ -125,7 +125,7 @@ async def a_running_snapshot(managed: ManagedCluster) -> None:
     await managed.rest("PUT", "/_snapshot/backups", {"type": "fs", "settings": repository})
     await managed.rest("PUT", "/_snapshot/backups/one")
     (found,) = await managed.refused(_TARGET, _DRAIN, {"no_running_snapshot"})
-    assert "wait until GET _snapshot/_status answers with an empty list" in found.remedy
+    assert "wait until GET _snapshot/_status returns an empty list" in found.remedy
     await managed.until(lambda: managed.rest("GET", "/_snapshot/_status"), lambda seen: not seen["snapshots"])
     await managed.passes(_TARGET, _DRAIN)
     *_, (method, path, _) = ways(next(searchable_snapshots(WARNS["searchable_snapshots"])).remedy)[0].requests
@@ -174,7 +174,7 @@ async def an_index_that_upgraded_nodes_refuse(managed: ManagedCluster, task: Tas
     await managed.fill("keeps", 3)
     await managed.service.retry(task.id)
     await managed.drive()
-    assert "but has moved none" in ((await managed.service.task(task.id)).fail_message or "")
+    assert "but none has moved" in ((await managed.service.task(task.id)).fail_message or "")
     assert any("failing shard" in log.read_text("utf-8") for log in managed.real.home.glob("nodes/*/*/logs/*.log"))
     (found,) = (one for one in (await managed.check(_TARGET, _DRAIN)).blocking if one.evidence == UNKNOWN_TO_INDICES)
     for ask in ways(found.remedy)[0].requests:
@@ -296,7 +296,7 @@ async def test_the_runbook_of_a_downtime_is_followed() -> None:
             node = next((one for one in real.nodes if one.name == action.node), None)
             if action.where == "cluster":
                 await managed.rest(*request_in(action.command))
-            elif node is not None and action.until == "its process has ended":
+            elif node is not None and action.until == "its process has exited":
                 await real.stop(node)
             elif node is not None:
                 await change_stopped(real, node, _TARGET)

@@ -91,7 +91,7 @@ def test_a_restore_needs_the_printed_roles_and_outlives_its_command(
         killed.says("restores 1 index")
         killed.kill()
         killed.wait(10)
-        until(lambda: shardlift("snapshot", "list", "books")[1], lambda text: "has restored 1 index" in text)
+        until(lambda: shardlift("snapshot", "list", "books")[1], lambda text: "restored 1 index" in text)
         assert (count("new-books"), count("books"), count("shelf")) == (3, 4, 4)
 
         cluster.call("DELETE", "/books,films").raise_for_status()
@@ -103,4 +103,4 @@ def test_a_restore_needs_the_printed_roles_and_outlives_its_command(
         for folder in (cluster.nodes[0].home / "snapshots").glob("indices/*/0"):
             shutil.rmtree(folder)
         code, out, err = shardlift(*_RESTORE, "--indices", "books", "--rename", "broken")
-        assert (code, "could not restore broken" in out, "The engine says" in out) == (1, True, True), out + err
+        assert (code, "could not restore broken" in out, "The engine reports" in out) == (1, True, True), out + err

@@ -57,7 +57,7 @@ class Adopted:
                 now = await self.managed.service.task(task.id)
                 assert now.status is TaskStatus.RUNNING, now.fail_message
                 if (said := now.blocked_by or "") != last:
-                    say(f"waits for {(last := said)}")
+                    say(f"waiting for {(last := said)}")
                 if all(word in said for word in words):
                     return said
                 await asyncio.sleep(0.1)
@@ -65,7 +65,7 @@ class Adopted:
     async def stop(self, task: Task, name: str) -> None:
         await self.says(task, f"you: on {name}")
         await self.managed.real.stop(self.node(name))
-        await self.says(task, f"{name} to come back")
+        await self.says(task, f"{name} to rejoin running")
 
     async def documents(self, index: str) -> int:
         await self.managed.rest("POST", f"/{index}/_refresh")
@@ -121,7 +121,7 @@ async def a_restart_with_surprises(cluster: Adopted) -> None:
         await cluster.stop(task, first)
         await managed.rest(*index_settings("books", {PIN: others[0]}))
         address = await another_address(cluster, cluster.node(first))
-        said = await cluster.says(task, "do not return", "remedy:", "PUT ")
+        said = await cluster.says(task, "remain unassigned", "remedy:", "PUT ")
         assert f"of {first}: node does not match index setting [index.routing.allocation.require]" in said
         assert f"the setting is {PIN}" in said
         await managed.rest(*request_in(said.partition("remedy:")[2]))
@@ -143,7 +143,7 @@ async def a_new_index_without_replicas(cluster: Adopted, task: Task, name: str) 
     await cluster.says(task, f"you: on {name}")
     await managed.rest(*new_index("alerts", shards=2, **{PIN: name}))
     await managed.fill("alerts", _DOCUMENTS)
-    said = await cluster.says(task, f"leave {name} running", "alerts[0], alerts[1]", PIN)
+    said = await cluster.says(task, f"do not stop {name} yet", "alerts[0], alerts[1]", PIN)
     await managed.rest(*request_in(said.partition("remedy:")[2]))
     await cluster.says(task, f"you: on {name}")
     assert name not in {copy["node"] for copy in await managed.copies("alerts")}

@@ -82,7 +82,9 @@ async def test_old_indices_are_rebuilt_between_two_hops() -> None:
         assert sum(before.values()) == real.stage.documents
         words = ("upgrade", name, "--to", ES_9, "--via", ES_819, "--strategy", "in_place", "--reindex")
         code, shown, errors = await command(home, *words)
-        assert (code, "It cannot open" in shown.partition("\n  2  ")[2]) == (REFUSED, True), f"{shown}\n{errors}"
+        assert (code, "This version cannot open" in shown.partition("\n  2  ")[2]) == (REFUSED, True), (
+            f"{shown}\n{errors}"
+        )
         code, shown, errors = await command(home, *words, "--yes", "--watch")
         say(f"{shown}\n{errors}")
         assert code == 0, "the command itself does the work, because no server runs"
@@ -131,7 +133,7 @@ async def follow_upgrade_path(real: LoadedCluster) -> UpgradePath:
     code, shown, errors = await command(home, "upgrade", name, "--to", WAY[-1], *via)
     say(f"{shown}\n{errors}")
     assert code == REFUSED
-    assert "this needs an upgrade path of 4 hops; nothing was started" in errors
+    assert "this requires an upgrade path of 4 hops; nothing was started" in errors
     assert all(release_name(image) in shown for image in WAY), "every hop is shown"
     for hop, source, target in ((3, OS_1, OS_2), (4, OS_2, OS_3)):
         named = shown.partition(f"\n  {hop}  {release_name(source)} to {release_name(target)}")[2].splitlines()[1]

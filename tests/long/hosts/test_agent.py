@@ -204,7 +204,7 @@ async def test_it_finds_a_running_engine_and_reports_what_an_upgrade_would_meet(
     assert dict(report.free)["/"] > 0
 
     assert any("started" in line for line in await agent.log(UNIT, 30))
-    with pytest.raises(DriverError, match="still runs"):
+    with pytest.raises(DriverError, match="is still running"):
         await begin(agent, "task-0", NEW)
     await agent.tidy("task-0")
     await agent.stop(UNIT)
@@ -277,7 +277,7 @@ async def test_a_rehearsal_meets_the_sandbox_of_the_new_package(agent, host):
     host.run("h1", move.format("/usr/local/data"))
     await agent.stage(PACKAGE, NEW)
     failed = await agent.rehearse(UNIT, PACKAGE, NEW, await options(agent, NEW))
-    assert (failed.starts, "lets it only read /usr/local/data" in failed.cause) == (False, True), failed.cause
+    assert (failed.starts, "has read-only access to /usr/local/data" in failed.cause) == (False, True), failed.cause
     assert cause(await agent.rehearse(UNIT, PACKAGE, OLD, {})) is None
     edit, _, lines = failed.cause.partition("; run ")[2].partition(", and add ")
     host.edit("h1", f"sudo {edit}", *lines.split(maxsplit=1))
@@ -358,21 +358,21 @@ gpg --batch --yes --output InRelease --clearsign Release
 echo 'deb file:/tmp/signed ./' | sudo tee {SOURCE}
 """
 FAULTS = {
-    "no such version": ("true", "true", f"does not have opensearch 9.9.9; it has: {OLD} {NEW}"),
+    "no such version": ("true", "true", f"does not provide opensearch 9.9.9; available versions: {OLD} {NEW}"),
     "no source": (
         f"sudo mv {SOURCE} /root",
         f"sudo mv /root/local.list {SOURCE}",
-        "no package source of this host has",
+        "no package repository of this host provides",
     ),
     "unreachable": (
         f"sudo cp {SOURCE} /root; echo 'deb [trusted=yes] http://10.77.0.99/ ./' | sudo tee {SOURCE}",
         f"sudo mv /root/local.list {SOURCE}",
-        "cannot reach its package source: Failed to fetch http://10.77.0.99/",
+        "cannot reach its package repository: Failed to fetch http://10.77.0.99/",
     ),
     "unknown signing key": (
         SIGNED,
         f"sudo mv /root/local.list {SOURCE}",
-        "does not trust the signature of its package source: NO_PUBKEY [0-9A-F]+",
+        "does not trust the signature of its package repository: NO_PUBKEY [0-9A-F]+",
     ),
 }
 
@@ -478,7 +478,7 @@ async def test_root_follows_no_link_that_the_engine_s_user_has_made(agent, host)
     for name in ("a.yml", "folder/shadow"):
         with pytest.raises(DriverError, match="cannot read"):
             await agent.read(UNIT, name)
-        with pytest.raises(DriverError, match=r"cannot replace|is not a folder"):
+        with pytest.raises(DriverError, match=r"cannot replace|is not a directory"):
             await agent.write("task-3", UNIT, name, b"x")
     assert "root" in host.run("h1", "sudo cat /etc/shadow")
     host.run("h1", "sudo rm /etc/opensearch/a.yml /etc/opensearch/folder")
@@ -518,7 +518,7 @@ async def test_an_rpm_package_is_upgraded_with_its_plugin_and_goes_back(rack):
         assert report.offered == (OLD, NEW)
         assert report.edited == ("/etc/opensearch/jvm.options", "/etc/opensearch/opensearch.yml")
         assert report.extra_plugins == (PluginSeen(PLUGIN, f"{OLD}.0"),)
-        with pytest.raises(DriverError, match=f"comes without the plugin {PLUGIN}"):
+        with pytest.raises(DriverError, match=f"does not include the plugin {PLUGIN}"):
             await begin(agent, "task-4", NEW)
 
         extras = Extras(rack.home / "images")

@@ -173,7 +173,7 @@ async def check_foresees(company: Company) -> None:
     report = json.loads(refused(company.home, *words, "--json"))
     blocking = {(one["subject"], one["reason"]) for one in report["findings"] if one["severity"] == "block"}
     assert {(host, reason.partition(" is valid for")[0]) for host, reason in blocking} == {
-        ("h4", f"the snapshot folder {BACKUPS} does not exist on h4"),
+        ("h4", f"the snapshot directory {BACKUPS} does not exist on h4"),
         ("h5", "the user opensearch cannot enter /data"),
         ("h4", OWN_FILES[0]),
         ("h5", OWN_FILES[0]),

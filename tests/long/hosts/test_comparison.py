@@ -37,7 +37,7 @@ DIFFERENCES = {
     "opensearch": [
         ("order", "a factor of 0.45"),
         ("total", "min_score"),
-        ("order", "the score 1"),
+        ("order", "a score of 1"),
         ("order", "top hits changed"),
         ("total", "Regular expressions with ~"),
         ("format", "formatted differently"),
@@ -208,7 +208,7 @@ async def test_a_comparison_ends_at_any_time_and_leaves_nothing(shop_of: Shop, f
     running.says("starting")
     refused(fast_home, "check", "books", "--to", TARGETS["opensearch"], "--rehearse")
     rack.run("h1", "sudo rm -f /run/shardlift-rehearsed-opensearch.service")
-    assert (running.wait(UPGRADE_S), "has given way" in running.errors.read_text()) == (5, True)
+    assert (running.wait(UPGRADE_S), "was stopped" in running.errors.read_text()) == (5, True)
     await nothing_left(rack, books.hosts)
 
 
@@ -242,7 +242,7 @@ async def test_the_host_deletes_the_data_after_its_deadline_after_a_power_cut_an
         assert await sandbox.start(*start.args, **start.keywords, deadline_s=600) is None
         rack.run("h1", f"sudo fallocate -l 500M {_SANDBOX}/data1/large && {gone}")
         assert rack.run("h1", left).split() == ["0"]
-        with pytest.raises(DriverError, match="its disk has run short"):
+        with pytest.raises(DriverError, match="its disk ran out of space"):
             await sandbox.ask([Request("GET", "/")], each_s=60)
     finally:
         await hosts.close()

@@ -36,7 +36,7 @@ def test_an_upgrade_outlives_its_terminal_and_is_rolled_back(rack: Rack, tmp_pat
             lines.append(terminal.stdout.readline())
             assert lines[-1], "".join(lines)
         terminal.kill()
-    assert "rehearses the start" in "".join(lines)
+    assert "rehearsing the start" in "".join(lines)
     rack.run(HOST, "timeout 300 sh -c 'while pgrep -u ops -f \"shardlift [u]pgrade\"; do sleep 0.5; done'")
     assert versions_of(books) == [TARGET]
 

@@ -77,7 +77,7 @@ async def test_a_node_with_http_p12_moves_once_its_new_host_has_the_right_one(
         # The node would take its own file along, and the running node shows what is in it.
         says = refused(fast_home, *move, "--check")
         print(says)
-        assert f"http.p12 is valid for {address('h2')}, and not for {address(SPARE)}" in " ".join(says.split())
+        assert f"http.p12 is valid for {address('h2')}, but not for {address(SPARE)}" in " ".join(says.split())
         # Only a copy of the node can show that this one is wrong.
         put(rack, SPARE, "http.p12", store_for(books, "h3"))
         assert f"cannot read {_CERTS}/http.p12" in command(fast_home, *move, "--check", "--json")
@@ -86,7 +86,7 @@ async def test_a_node_with_http_p12_moves_once_its_new_host_has_the_right_one(
             task_id = json.loads(command(fast_home, *move, "--json"))["task_id"]
             task = await ended(fast_home, server, task_id)
             print(task["steps"][0]["desc"])
-            assert f"and not for {address(SPARE)} (Shardlift and clients would refuse h2)" in task["fail_message"]
+            assert f"but not for {address(SPARE)} (Shardlift and clients would reject h2)" in task["fail_message"]
             assert [one["status"] for one in task["steps"]] == ["FAILED", *["WAITING"] * (len(SubStep) - 1)]
             assert rack.run("h2", _PROCESS) == process
             put(rack, SPARE, "http.p12", store_for(books, SPARE))

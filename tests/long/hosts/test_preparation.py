@@ -72,7 +72,7 @@ async def test_the_sdk_gets_its_answer_during_a_rehearsal_of_three_minutes(
             said += [] if first.desc in said else [first.desc]
             await asyncio.sleep(1)
         print(f"prepared after {time.monotonic() - begun_s:.0f} s", *said, sep="\n")
-        assert any(f"{HOSTS[0]}: rehearses the start" in desc for desc in said)
+        assert any(f"{HOSTS[0]}: rehearsing the start" in desc for desc in said)
         done = await ended(fast_home, server, task.id)
         assert done["status"] == "SUCCESS", done["fail_message"]
         assert versions_of(books) == ["3.4.0"] * len(HOSTS)

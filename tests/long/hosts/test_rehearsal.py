@@ -96,7 +96,7 @@ def test_a_lone_master_finds_refused_metadata_and_its_copy_touches_nothing(
     files, running = _FILES.format(engine, BACKUPS), processes(books)
     before = books.rack.run("h1", files)
     (finding,) = rehearse(books, fast_home)
-    assert (finding["severity"], "refuses the node's metadata" in finding["reason"]) == ("block", True), finding
+    assert (finding["severity"], "rejects the node's metadata" in finding["reason"]) == ("block", True), finding
     assert all(words in finding["evidence"] for words in REFUSED[engine][1]), finding
     assert books.rack.run("h1", files) == before
 

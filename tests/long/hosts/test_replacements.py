@@ -95,7 +95,7 @@ async def test_a_node_moves_to_another_host_while_the_server_dies_after_each_sub
         server.start()
         adopt(books, fast_home)
         before = addresses(fast_home)
-        with pytest.raises(AssertionError, match=f"is valid for {address('h2')}, and not for {address(SPARE)}"):
+        with pytest.raises(AssertionError, match=f"is valid for {address('h2')}, but not for {address(SPARE)}"):
             begin(fast_home, "replace", "books", "h2", "--with", SPARE)
         give_certificate(books)
         task = await ended(fast_home, server, begin(fast_home, "replace", "books", "h2", "--with", SPARE))
@@ -192,7 +192,7 @@ async def test_an_abort_leaves_the_other_host_as_it_was(
         adopt(books, fast_home)
         task_id = begin(fast_home, "replace", "books", "h2", "--with", SPARE)
         task = await ended(fast_home, server, task_id)
-        assert "h2 runs again" in task["fail_message"]
+        assert "h2 is running again" in task["fail_message"]
         assert versions_of(books) == [books.version] * len(HOSTS)
         command(fast_home, "task", "abort", task_id)
         await nothing_left(rack)
@@ -233,13 +233,16 @@ async def test_nodes_change_zones_and_unsuitable_hosts_are_refused(
     try:
         server.start()
         adopt(books, fast_home)
-        for host, says in (("h3", "an engine runs there already"), ("10.77.0.99", "cannot reach 10.77.0.99 over SSH")):
+        for host, says in (
+            ("h3", "an engine is already running there"),
+            ("10.77.0.99", "cannot reach 10.77.0.99 over SSH"),
+        ):
             with pytest.raises(AssertionError, match=says):
                 command(fast_home, "host", "add", "books", host, "--zone", "d")
-        with pytest.raises(AssertionError, match="0 spare hosts are there"):
+        with pytest.raises(AssertionError, match="which has 0 spare hosts"):
             begin(fast_home, "migrate", "books", "--from", "c", "--to", "a")
         command(fast_home, "host", "add", "books", SPARE, "--zone", "d")
-        with pytest.raises(AssertionError, match=f"{SPARE} is in zone d, and h1 in a"):
+        with pytest.raises(AssertionError, match=f"{SPARE} is in zone d, but h1 is in a"):
             begin(fast_home, "replace", "books", "h1", "--with", SPARE)
         give_certificate(books)
         task = await ended(fast_home, server, begin(fast_home, "migrate", "books", "--from", "c", "--to", "d"))
@@ -257,7 +260,10 @@ async def test_a_host_that_is_too_small_or_has_another_release_is_refused(
     log_in(spare, monkeypatch)
     adopt(spare, fast_home)
     give_certificate(spare)
-    for fault, says in ((_SMALL, "no room for the copies"), (_OTHER, r"it has opensearch 1\.3\.20, and the node runs")):
+    for fault, says in (
+        (_SMALL, "not enough disk space for this node's shard copies"),
+        (_OTHER, r"it has opensearch 1\.3\.20, and the node runs"),
+    ):
         spare.rack.run(SPARE, fault)
         with pytest.raises(AssertionError, match=says):
             begin(fast_home, "replace", "books", "h1", "--with", SPARE, "--no-migrate-data")

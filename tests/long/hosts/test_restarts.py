@@ -69,15 +69,15 @@ async def test_a_script_that_hangs_and_a_reboot_that_never_ends_stop_the_task_at
         task_id = restart(fast_home, "--run", str(script), "--reboot")
         task = await ended(fast_home, server, task_id)
         first = task["steps"][0]["node"]
-        assert f"did not end in time on the host of {first}" in task["fail_message"]
-        assert f"{first} runs again" in task["fail_message"]
+        assert f"timed out on the host of {first}" in task["fail_message"]
+        assert f"{first} is running again" in task["fail_message"]
         assert versions_of(books) == [books.version] * len(HOSTS)
         await asyncio.to_thread(script.write_text, "true")
         command(fast_home, "task", "retry", task_id)
         await reboots(fast_home, task_id)
         rack.kill(first)
         task = await ended(fast_home, server, task_id)
-        assert f"the host of {first} has not come back within 30 s" in task["fail_message"]
+        assert f"the host of {first} did not come back within 30 s" in task["fail_message"]
         rack.boot(first)
         command(fast_home, "task", "retry", task_id)
         task = await ended(fast_home, server, task_id)
@@ -138,7 +138,7 @@ def test_a_restart_is_refused_only_if_a_node_certainly_could_not_start_again(
     before = found()
     assert all(severity == "warn" for _, severity, _ in before), before
     variable = "OPENSEARCH_KEYSTORE_PASSPHRASE_FILE"
-    assert found("--reboot") - before == {("h1", "block", f"only `systemctl set-environment` has {variable}")}
+    assert found("--reboot") - before == {("h1", "block", f"{variable} is only set with `systemctl set-environment`")}
     rack.run("h1", "sudo rm /etc/opensearch.secret")
     rack.run("h2", "echo -Xmx1t | sudo tee -a /etc/opensearch/jvm.options")
     assert found() - before == {

@@ -143,14 +143,16 @@ def test_two_nodes_of_opensearch_while_the_server_dies_after_each_sub_step(
         server.start()
         try:
             command(fast_home, "image", "add", str(books.rack.home / "share/repo/opensearch_3.4.0_amd64.deb"))
-            assert "no package source of this host has opensearch 2.19.4" in way.watch(*way.upgrade, code=3)
+            assert "no package repository of this host provides its current version, opensearch 2.19.4" in way.watch(
+                *way.upgrade, code=3
+            )
             command(fast_home, "image", "add", str(books.rack.home / "share/repo/opensearch_2.19.4_amd64.deb"))
             despite_kills(TaskKind.UPGRADING, *way.upgrade)
             way.use_new_version()
             books.rack.run("h1", "sudo rm /etc/apt/sources.list.d/local.list")  # the return needs no source
             despite_kills(TaskKind.ROLLING_BACK, *ROLLBACK)
             way.assert_as_before()
-            assert "it has rolled back already" in way.watch(*ROLLBACK, code=3)
+            assert "it has already been rolled back" in way.watch(*ROLLBACK, code=3)
         finally:
             server.kill()
 
@@ -174,7 +176,7 @@ def test_one_node_of_opensearch_from_rpm_rolls_back_and_then_stays(small_books: 
         way.watch("task", "finalize", "books")
         asyncio.run(nothing_left(books.rack, books.hosts, recovered=True))
         way.assert_no_tree()
-        assert "has freed them" in way.watch(*ROLLBACK, code=3)
+        assert "finalize` deleted it" in way.watch(*ROLLBACK, code=3)
         assert (way.shelves.versions(), way.shelves.documents()) == ({"3.4.0"}, newer)
 
 

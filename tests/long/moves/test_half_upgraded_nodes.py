@@ -136,8 +136,8 @@ async def assert_upgraded_again(real: LoadedCluster, task: Task, node: Node, ord
     rows = task.steps_of(node.name)
     twice = {*range(SHUTDOWN + 1), order}
     assert [row.attempts for row in rows] == [2 if at_order in twice else 1 for at_order in range(13)]
-    assert "All rules hold" in rows[1].desc
-    assert rows[SHUTDOWN].desc.startswith("The engine process ended "), rows[SHUTDOWN].desc
+    assert "All checks passed" in rows[1].desc
+    assert rows[SHUTDOWN].desc.startswith("The engine process exited "), rows[SHUTDOWN].desc
     assert rows[SHUTDOWN].evidence["killed"] is False
     assert await hand.started[node.name].wait() == 128 + signal.SIGTERM, "the JVM ended on SIGTERM"
     assert effects(real, node).count("stop") == 2

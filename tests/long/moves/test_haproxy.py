@@ -233,7 +233,7 @@ async def test_a_real_haproxy_behaves_as_the_hook_expects() -> None:
                 await asyncio.sleep(0.05)
         with pytest.raises(HookError, match="health check fails"):
             await Haproxy(str(load_balancer.socket), (_BACKEND,), 2).put_back(nodes[0], None)
-        with pytest.raises(HookError, match="does not show the servers of other"):
+        with pytest.raises(HookError, match="did not list the servers of other"):
             await Haproxy(str(load_balancer.socket), ("other",), 2).pools(nodes[0])
 
 

@@ -73,7 +73,7 @@ def test_the_application_works_after_a_rehearsed_upgrade_a_rollback_and_a_restor
         rack.run("h1", f"sudo sed -i /no.such.setting/d {_SETTINGS}")
         printed = operator.run(*upgrade)
         # Progress is polled, so its last line can be missed. A failed rehearsal blocks, and an inconclusive one warns.
-        assert ("rehearses the start" in printed, "knows whether" in printed) == (True, False)
+        assert ("rehearsing the start" in printed, "could not verify" in printed) == (True, False)
         assert "[no_archived_settings]" in printed
         assert (versions_of(books), shelves.documents()) == ([target], documents)
         assert not any(shelves.call("GET", "/_cluster/settings").values())

@@ -34,51 +34,51 @@ def test_a_first_visit_leads_to_a_real_cluster_or_a_simulated_one(site: Site, co
     with serving(cluster) as url:
         cluster.http_address = url.removeprefix("http://")
         page = site.sign_in(context)
-        page.get_by_label("Address of a node").fill(f"{url.replace('http', 'ftp')}")
-        page.get_by_label("User", exact=True).fill("ops")
+        page.get_by_label("Node URL").fill(f"{url.replace('http', 'ftp')}")
+        page.get_by_label("Username", exact=True).fill("ops")
         page.get_by_label("Password", exact=True).fill("open sesame")
         press(page, "Check this cluster")
         expect(page.locator("[name=url]")).to_have_attribute("aria-invalid", "true")
-        expect(page.get_by_label("User", exact=True)).to_have_value("ops")
+        expect(page.get_by_label("Username", exact=True)).to_have_value("ops")
         assert "sesame" not in page.content()
 
-        page.get_by_label("Address of a node").fill(url)
+        page.get_by_label("Node URL").fill(url)
         page.get_by_label("Password", exact=True).fill("open sesame")
         press(page, "Check this cluster")
-        see(page, "books can go to OpenSearch 3.8.0")
+        see(page, "books can be upgraded to OpenSearch 3.8.0")
         assert site.ask("GET", "clusters")["total"] == 0, "a check stores nothing"
         press(page, "Add this cluster")
-        see(page, "books is well")
-        follow(page, "Change its login")
-        expect(page.get_by_label("Address of a node")).to_have_value(url)
+        see(page, "books is healthy")
+        follow(page, "Change credentials")
+        expect(page.get_by_label("Node URL")).to_have_value(url)
         press(page, "Save")
-        see(page, "books is well")
-        press(page, "See the plan")
+        see(page, "books is healthy")
+        press(page, "Show the plan")
         expect(page.get_by_label("wait for my approval")).to_be_checked()
-        expect(page.locator("#plan")).to_contain_text("It says which command to run")
+        expect(page.locator("#plan")).to_contain_text("It shows the command to run")
 
         follow(page, "books")
-        follow(page, "Remove it from Shardlift")
+        follow(page, "Remove from Shardlift")
         page.get_by_label("To confirm").fill("books")
-        press(page, "Remove it")
+        press(page, "Remove")
     press(page, "Start the simulation")
-    see(page, "trial can go to OpenSearch 3.8.0 now")
+    see(page, "trial can be upgraded to OpenSearch 3.8.0 now")
     assert len(versions(site, "trial")) == 6
 
 
 def plan_and_start(page: Page) -> None:
     """A mistake stands beside its field, and Enter starts nothing."""
     follow(page, "books")
-    press(page, "See the plan")
+    press(page, "Show the plan")
     page.locator("[name=image]").select_option("opensearch:3.4.0")
     page.get_by_label("wait for my approval").check()
     page.get_by_label("searches take longer").fill("-5")
     page.get_by_label("searches take longer").press("Enter")
-    expect(page.locator("#error-search_latency_ms")).to_have_text("It cannot be -5. Give a number, 0 or more.")
+    expect(page.locator("#error-search_latency_ms")).to_have_text("It cannot be -5. Specify a number, 0 or greater.")
     expect(page.get_by_label("wait for my approval")).to_be_checked()
     page.get_by_label("searches take longer").fill("")
     press(page, "Update the plan")
-    see(page, "books can go to OpenSearch 3.4.0 now")
+    see(page, "books can be upgraded to OpenSearch 3.4.0 now")
     expect(page.locator("h1")).to_be_in_viewport()
     press(page, "Start the upgrade")
 
@@ -99,30 +99,30 @@ def test_an_upgrade_by_clicks(site: Site, context: BrowserContext, tmp_path: Pat
     site.ask("POST", f"tasks/{task_of(site, page)['task_id']}/approve")
     see(page, "books upgrades node")
     expect(page.get_by_label("To confirm")).to_have_value("boo")
-    expect(page.locator("#node-1 .did")).to_contain_text("Waited for a person")
+    expect(page.locator("#node-1 .did")).to_contain_text("Waiting for an operator")
     expect(page.locator("#node-1 .did")).to_be_visible()
     page.keyboard.press("Escape")
     press(page, "Pause")
     see(page, "until you resume it")
     assert task_of(site, page)["waits"]["kind"] == "pause"
     press(page, "More")
-    press(page, "Let the next node fail")
-    expect(page.locator("#notice")).to_contain_text("will fail at its start")
+    press(page, "Fail the next node")
+    expect(page.locator("#notice")).to_contain_text("will fail to start")
     press(page, "Resume")
 
-    see(page, "does not start. Unrecognized VM option 'Nonsense'")
+    see(page, "failed to start. Unrecognized VM option 'Nonsense'")
     expect(page.locator(".log .hit")).to_be_in_viewport()
     assert versions(site, "books").count(None) == 1
-    expect(fact(page, "Must you act?")).to_contain_text("is down")
+    expect(fact(page, "Action required")).to_contain_text("is down")
     context.grant_permissions(["clipboard-read"])
     press(page, "Copy the error")
     expect(page.locator("#news")).to_have_text("Copied")
-    assert "Node start: the engine process ended" in page.evaluate("navigator.clipboard.readText()")
+    assert "Node start: the engine process exited" in page.evaluate("navigator.clipboard.readText()")
     press(page, "Retry")
     see(page, "books runs OpenSearch 3.4.0")
     assert (versions(site, "books"), page.title()) == (["3.4.0"] * 6, "✔ 6/6 books - Shardlift")
-    expect(page.locator("#rules")).to_contain_text("All as before")
-    assert "tries again" not in page.locator("#state").inner_text()
+    expect(page.locator("#rules")).to_contain_text("All unchanged")
+    assert "will retry" not in page.locator("#state").inner_text()
 
     with page.expect_download() as download:
         press(page, "Download the report")
@@ -130,7 +130,7 @@ def test_an_upgrade_by_clicks(site: Site, context: BrowserContext, tmp_path: Pat
     report = (tmp_path / "report.html").read_text()
     assert ("approved the canary" in report, "/assets/" in report) == (True, False)
     press(page, "Next: shelf")
-    see(page, "shelf can go to OpenSearch 3.4.0 now")
+    see(page, "shelf can be upgraded to OpenSearch 3.4.0 now")
 
 
 def test_a_window_needs_nobody_and_a_node_that_is_down_does(site: Site, context: BrowserContext) -> None:
@@ -141,27 +141,27 @@ def test_a_window_needs_nobody_and_a_node_that_is_down_does(site: Site, context:
     press(page, "Update the plan")
     assert "at once" not in page.locator("#plan").inner_text()
     press(page, "Start the upgrade")
-    see(page, "books begins by itself on")
-    expect(fact(page, "Must you act?")).to_have_text("No")
+    see(page, "books will start automatically on")
+    expect(fact(page, "Action required")).to_have_text("No")
     assert page.locator(".btn.main").count() == 0
     press(page, "More")
-    press(page, "Begin now")
+    press(page, "Start now")
     assert task_of(site, page)["policy"]["windows"], "nobody has ticked the box"
     page.get_by_label("Yes, outside the maintenance window").check()
-    press(page, "Begin now")
+    press(page, "Start now")
 
     see(page, "books-ess-esn-3-1 does not start")
     press(page, "More")
     for typed in ("shelf", "books"):
         page.get_by_label("To confirm").fill(typed)
-        press(page, "End the upgrade")
+        press(page, "Abort the upgrade")
         if typed == "shelf":
-            expect(page.locator("#error-confirm")).to_contain_text("The cluster is called books")
+            expect(page.locator("#error-confirm")).to_contain_text("The cluster's name is books")
             expect(page.locator("#choice-terminal")).to_contain_text("shardlift task abort")
     see(page, "books: books-ess-esn-3-1 is down. Unrecognized VM option")
-    expect(fact(page, "Must you act?")).to_contain_text("Yes")
+    expect(fact(page, "Action required")).to_contain_text("Yes")
     press(page, "Repair it")
-    expect(page.locator("#node-1")).to_contain_text("is repaired")
+    expect(page.locator("#node-1")).to_contain_text("will be repaired")
     press(page, "Start the upgrade")
     see(page, "books runs OpenSearch 3.8.0")
     assert versions(site, "books") == ["3.8.0"] * 3
@@ -173,19 +173,19 @@ def test_several_steps_with_a_snapshot_and_old_indices(site: Site, context: Brow
     page.locator("[name=image]").select_option("elasticsearch:9.2.8")
     page.get_by_label("Take a snapshot before").check()
     press(page, "Start the upgrade")
-    see(page, "mail can go to Elasticsearch 9.2.8 in 2 hops now")
+    see(page, "mail can be upgraded to Elasticsearch 9.2.8 in 2 hops now")
     assert site.ask("GET", "clusters/mail/tasks")["total"] == 0, "nobody had seen the plan of this release"
     press(page, "Start the upgrade")
-    see(page, "mail waits for you: 5 indices are too old")
+    see(page, "mail is waiting for you: 5 indices are too old")
     assert [one["state"] for one in site.ask("GET", "clusters/mail/snapshots")["snapshots"]] == ["SUCCESS"]
     follow(page, "Clusters")
-    follow(page, "1 waits for you")
+    follow(page, "1 waiting for you")
     expect(page.locator("#clusters")).to_contain_text("hop 1 of 2 is done")
     follow(page, "mail")
     page.locator("#stages a").first.click()
     expect(page.locator("#old tbody tr")).to_have_count(5)
-    press(page, "Rebuild them and go on")
-    see(page, "mail is well, and Elasticsearch 9.5.3 is available")  # the page of a cluster is live, too
+    press(page, "Rebuild and continue")
+    see(page, "mail is healthy. Elasticsearch 9.5.3 is available")  # the page of a cluster is live, too
     assert versions(site, "mail") == ["9.2.8"] * 3
 
 
@@ -194,22 +194,22 @@ def test_a_group_goes_one_after_the_other_through_a_killed_server(site: Site, co
         site.create(name)
     page = site.sign_in(context)
     follow(page, "Group by version")
-    press(page, "Tick none")
+    press(page, "Select none")
     expect(page.get_by_role("checkbox", checked=True)).to_have_count(0)
-    press(page, "Tick all")
+    press(page, "Select all")
     page.get_by_role("checkbox", name="north").uncheck()
     press(page, "Check these clusters")
-    see(page, "2 of 2 clusters can go to OpenSearch 3.8.0 now")
+    see(page, "2 of 2 clusters can be upgraded to OpenSearch 3.8.0 now")
     page.get_by_label("Place of east").fill("3")
     page.get_by_label("wait for my approval").check()
-    press(page, "Start one after the other")
-    see(page, "west needs you on its way to OpenSearch 3.8.0")
+    press(page, "Start in this order")
+    see(page, "west is waiting for you during its upgrade to OpenSearch 3.8.0")
     site.kill()
     site.start()
     page.reload()
-    expect(page.locator("tr", has_text="east")).to_contain_text("Begins after west")
+    expect(page.locator("tr", has_text="east")).to_contain_text("Starts after west")
     assert site.ask("GET", "clusters/east/tasks")["total"] == 0
-    follow(page, "Its upgrade")
+    follow(page, "Task")
     press(page, "Approve")
     follow(page, "Clusters")
     expect(page.locator("tr", has_text="east")).to_contain_text("approval")
@@ -224,7 +224,7 @@ def test_other_work_by_clicks(site: Site, context: BrowserContext) -> None:
     site.ask("POST", "faults", {"cluster": "books", "kind": "dies", "node": node("books", 2)})
     page = site.sign_in(context, "/clusters/books")
     press(page, "Start books-ess-esn-2-1")
-    see(page, "books is well")
+    see(page, "books is healthy")
     follow(page, "Take a snapshot")
     page.get_by_label("Name").fill("No Name")
     press(page, "Take a snapshot")
@@ -233,20 +233,20 @@ def test_other_work_by_clicks(site: Site, context: BrowserContext) -> None:
     expect(page.locator("tr", has_text="nightly")).to_contain_text("complete")
     page.get_by_label("New names").fill("old-*")
     press(page, "Restore")
-    expect(page.locator("#restores")).to_contain_text("books has restored")
+    expect(page.locator("#restores")).to_contain_text("books restored")
     for link, result in (
-        ("Restart nodes", "has restarted 6 nodes"),
-        ("Replace a node", "has replaced 1 node"),
+        ("Restart nodes", "restarted 6 nodes"),
+        ("Replace a node", "replaced 1 node"),
         ("Move nodes to another zone", "has moved 2 nodes"),
     ):
         follow(page, "books")
         follow(page, link)
         if "zone" in link:
-            page.get_by_label("Go to zone").fill("a")
-            press(page, "See the plan")
+            page.get_by_label("Target zone").fill("a")
+            press(page, "Show the plan")
             expect(page.locator("#error-target")).to_contain_text("same zone")
-            page.get_by_label("Go to zone").fill("d")
-        press(page, "See the plan")
+            page.get_by_label("Target zone").fill("d")
+        press(page, "Show the plan")
         press(page, "Start")
         see(page, result)
         page.go_back()
@@ -256,7 +256,7 @@ def test_other_work_by_clicks(site: Site, context: BrowserContext) -> None:
     snapshots = ("Take a snapshot", "Restore a snapshot")
     for action in ("Start nodes", *snapshots, "Restart nodes", "Replace a node", "Move nodes to another zone"):
         expect(page.locator("main")).to_contain_text(f"{action}: books")
-    page.get_by_label("Only refused").check()
+    page.get_by_label("Only rejected").check()
     press(page, "Show")
     expect(page.locator("tbody tr")).to_have_text(
         [re.compile(r"Take a snapshot:\s+books.*Refused: a value", re.DOTALL)]
@@ -269,11 +269,11 @@ def test_a_finding_leads_to_its_repair(site: Site, context: BrowserContext) -> N
     task = site.ask("POST", "clusters/mail/upgrade", {"image": "elasticsearch:8.19.14"})["task_id"]
     until(lambda: site.ask("GET", f"tasks/{task}")["status"] == "SUCCESS")
     page = site.sign_in(context, "/clusters/mail/upgrade")
-    see(page, "mail cannot go to Elasticsearch 9.5.3 yet")
+    see(page, "mail cannot be upgraded to Elasticsearch 9.5.3 yet")
     press(page, "Rebuild old indices")
     see(page, "5 indices of mail are too old")
-    press(page, "Rebuild them")
-    see(page, "mail can go to Elasticsearch 9.5.3 now")
+    press(page, "Rebuild")
+    see(page, "mail can be upgraded to Elasticsearch 9.5.3 now")
 
 
 def test_an_upgrade_without_scripts(site: Site, browser: Browser) -> None:
@@ -285,12 +285,12 @@ def test_an_upgrade_without_scripts(site: Site, browser: Browser) -> None:
         # A reload by the test could collide with the form's redirect or with that of the page.
         expect(page.locator("h1")).to_contain_text("waits for you")
         page.locator("#node-1 .cover").click()
-        expect(page.locator("tr", has_text="Node start")).to_contain_text("The engine runs as process")
+        expect(page.locator("tr", has_text="Node start")).to_contain_text("The engine is running as process")
         assert "refresh" not in page.content()
         page.go_back()
         press(page, "More")
         page.get_by_label("To confirm").fill("books")
-        press(page, "End the upgrade")
+        press(page, "Abort the upgrade")
         assert task_of(site, page)["aborting"]
 
 
@@ -339,7 +339,7 @@ def test_a_shared_link_leads_guests_to_this_upgrade(site: Site, browser: Browser
     with browser.new_context(timezone_id="Asia/Kolkata", viewport={"width": 1920, "height": 1080}) as others:
         guest = others.new_page()
         guest.goto(link)
-        see(guest, "logs-eu waits for an operator")
+        see(guest, "logs-eu is waiting for an operator")
         assert guest.locator("main form").count() == 0
         utc, local = page.locator("#past time").first.inner_text(), guest.locator("#past time").first.inner_text()
         assert (int(local[3:]) - int(utc[3:])) % 60 == 30 or page.evaluate("new Date().getTimezoneOffset()") % 60
@@ -355,7 +355,7 @@ def test_a_shared_link_leads_guests_to_this_upgrade(site: Site, browser: Browser
         page.locator("#links tr", has_text="For colleagues").filter(has_text="1 browser").get_by_role("button").click()
         see(page, "Shared links")
         expect(page.locator("#links tr")).to_have_count(3)
-        press(page, "End all shared links")
+        press(page, "Revoke all shared links")
         see(guest, "Sign in")
 
 
@@ -366,11 +366,11 @@ def test_only_our_own_form_signs_in(site: Site, context: BrowserContext, tmp_pat
     (tmp_path / "other.html").write_text(form)
     page.goto((tmp_path / "other.html").as_uri())
     page.get_by_role("button").click()
-    expect(page.locator("#error")).to_contain_text("from another site")
+    expect(page.locator("#error")).to_contain_text("from a different site")
     page.get_by_label("paste the token").fill(token)
     press(page, "Sign in")
     see(page, ", owner")
-    press(page, "Change the sign-in")
+    press(page, "Switch user")
     expect(page.locator(".account p").first).to_contain_text("), viewer")
     page.goto(site.sign_in(context).url)
     page.set_viewport_size({"width": 320, "height": 600})

@@ -13,9 +13,9 @@ from tests.support.clusters.rest_cluster import Member, RestCluster, serving
 def check(site: Site, page: Page, cluster: RestCluster, url: str) -> None:
     cluster.http_address = url.removeprefix("http://")
     page.goto(f"{site.url}/add")
-    page.get_by_label("Address of a node").fill(url)
+    page.get_by_label("Node URL").fill(url)
     press(page, "Check this cluster")
-    see(page, "books can go to")
+    see(page, "books can be upgraded to")
 
 
 def test_a_second_cluster_of_the_same_name_and_a_snapshot_without_a_repository(
@@ -24,14 +24,14 @@ def test_a_second_cluster_of_the_same_name_and_a_snapshot_without_a_repository(
     test, prod = (RestCluster([Member(f"data-{at}") for at in range(3)], uuid=uuid) for uuid in ("test", "prod"))
     with serving(test) as test_url, serving(prod) as prod_url:
         page = site.sign_in(context)
-        name = page.get_by_label("Its name in Shardlift")
+        name = page.get_by_label("Name in Shardlift")
         check(site, page, test, test_url)
         press(page, "Add this cluster")
-        press(page, "See the plan")
+        press(page, "Show the plan")
         page.get_by_label("Take a snapshot before").check()
         page.locator("[name=window]").evaluate("(field, hours) => field.value = hours", closed_window())
         press(page, "Start the upgrade")
-        see(page, "Fix one thing first")
+        see(page, "Fix 1 issue first")
         expect(page.locator("#state")).to_contain_text("has no repository")
         known = site.ask("GET", "clusters/books")["cluster_id"]
 
@@ -41,24 +41,26 @@ def test_a_second_cluster_of_the_same_name_and_a_snapshot_without_a_repository(
         expect(name).to_have_value("books-2")
         name.fill("books")
         press(page, "Add this cluster")
-        expect(page.locator("#error-name")).to_contain_text("Choose another name, such as books-2")
+        expect(page.locator("#error-name")).to_contain_text("Choose a different name, such as books-2")
         assert site.ask("GET", "clusters/books")["cluster_id"] == known
-        page.get_by_label("Replace the known books").check()
+        page.get_by_label("Replace the registered books").check()
         press(page, "Add this cluster")
-        see(page, "books is well")
+        see(page, "books is healthy")
         assert site.ask("GET", "clusters/books")["cluster_id"] != known
 
 
 def test_a_node_that_is_not_dead_and_a_planned_way_back(site: Site, context: BrowserContext) -> None:
     site.create("books", speed=200)
     page = site.sign_in(context, "/clusters/books/upgrade?snapshot=yes")
-    expect(fact(page, "Way back").first).to_contain_text("A new snapshot")
+    expect(fact(page, "Rollback").first).to_contain_text("A new snapshot")
     page.goto(f"{site.url}/clusters/books/nodes/replace")
     page.locator("[name=node]").select_option(node("books", 1))
     page.get_by_label("The node is dead").check()
-    press(page, "See the plan")
-    see(page, "but it is not dead")
-    expect(page.locator("#facts")).to_contain_text("books-ess-esn-1-1 returns empty; 10 copies are rebuilt from others")
+    press(page, "Show the plan")
+    see(page, "but the node is still running")
+    expect(page.locator("#facts")).to_contain_text(
+        "books-ess-esn-1-1 rejoins empty; 10 copies are rebuilt from other nodes"
+    )
     assert "keeps its data" not in page.content()
     press(page, "Start")
-    expect(page.locator("main")).to_contain_text("It is rebuilt from the other copies")
+    expect(page.locator("main")).to_contain_text("Rebuilt from the other copies")

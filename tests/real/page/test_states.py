@@ -12,19 +12,19 @@ from tests.real.site import Site, fact
 
 # The headline of each state, and whether a person must act.
 STATES = {
-    "well": ("crm-customers is well, and OpenSearch 3.8.0 is available", None),
-    "ready": ("reviews can go to OpenSearch 3.8.0 now", None),
-    "blocked": ("geo-index cannot go to OpenSearch 3.8.0 yet. Fix two things first", None),
-    "silent": ("shop has not answered since", "Yes"),
-    "red": ("invoices is red: 5 shards have no copy", "Yes"),
-    "approval": ("logs-eu waits for your approval: the canary", "Yes"),
+    "well": ("crm-customers is healthy. OpenSearch 3.8.0 is available", None),
+    "ready": ("reviews can be upgraded to OpenSearch 3.8.0 now", None),
+    "blocked": ("geo-index cannot be upgraded to OpenSearch 3.8.0 yet. Fix 2 issues first", None),
+    "silent": ("shop has been unreachable since", "Yes"),
+    "red": ("invoices is red: 5 shards have no started copy", "Yes"),
+    "approval": ("logs-eu is waiting for approval: the canary", "Yes"),
     "by_hand": ("prod-eu waits for you: work on prod-eu-ess-esn-", "Yes"),
-    "window": ("sessions begins by itself on", "No"),
+    "window": ("sessions will start automatically on", "No"),
     "paused": ("metrics is paused after node", "Yes"),
     "failed": ("audit-log: audit-log-ess-esn-3-1 does not start. Unrecognized VM option 'Nonsense'", "Yes"),
     "aborted": ("orders: orders-ess-esn-3-1 is down. Unrecognized VM option", "Yes"),
     "done": ("books runs OpenSearch 3.4.0", None),
-    "old_indices": ("mail-archive waits for you: 5 indices are too old for Elasticsearch 9.2.8", "Yes"),
+    "old_indices": ("mail-archive is waiting for you: 5 indices are too old for Elasticsearch 9.2.8", "Yes"),
     "running": ("search-prod upgrades node", "No"),
     "hundred": ("warehouse upgrades node", "No"),
 }
@@ -63,7 +63,7 @@ def test_each_state(site: Site, browser: Browser) -> None:
                     headline, must_act = STATES[state]
                     expect(page.locator("h1")).to_contain_text(headline)
                     answers = [re.compile(rf"^{must_act}\b")] if must_act else []
-                    expect(fact(page, "Must you act?")).to_have_text(answers)
+                    expect(fact(page, "Action required")).to_have_text(answers)
                     assert page.locator("main .btn.main").count() <= (must_act != "No"), state
                     agrees_with_the_cluster(site, page, headline.split()[0].rstrip(":"))
                 found = axe.run(page, options={"resultTypes": ["violations"], **rules})
@@ -72,7 +72,7 @@ def test_each_state(site: Site, browser: Browser) -> None:
             page.goto(site.url + paths["blocked"])
             expect(page.locator(".todo")).to_contain_text("3.6 GiB of 97.7 GiB are free")
             page.goto(site.url)
-            assert page.title().startswith("✖ 5 of 15 clusters are in trouble, and 4 wait for you")
+            assert page.title().startswith("✖ 5 of 15 clusters have problems, and 4 are waiting for you")
             assert page.locator("tbody th").all_inner_texts()[:5] == [
                 " audit-log",
                 " geo-index",

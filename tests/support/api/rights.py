@@ -15,8 +15,8 @@ _ROUTES = {
     "sign in": """
         GET /sign-in; POST /sign-in; GET /sign-in/provider; GET /sign-in/return; GET /enter/{link}
         GET /assets/{name}; GET /icons/{state}.svg""",
-    "read the API's documentation": "GET /docs; GET /docs/assets/{name}; GET /docs/start.js; GET /openapi.json",
-    "see clusters and tasks": """
+    "read the API documentation": "GET /docs; GET /docs/assets/{name}; GET /docs/start.js; GET /openapi.json",
+    "view clusters and tasks": """
         GET /; GET /live/overview; GET /wall; GET /live/wall; GET /add; GET /help
         GET /clusters/{name}; GET /live/clusters/{name}
         GET /tasks/{task_id}; GET /live/tasks/{task_id}; GET /tasks/{task_id}/wall; GET /live/tasks/{task_id}/wall
@@ -24,7 +24,7 @@ _ROUTES = {
     "check and plan upgrades": """
         GET /clusters/{name}/upgrade; POST /clusters/{name}/upgrade/plan; GET /clusters/{name}/upgrade/report
         POST A/clusters/{cluster}/checks; POST A/clusters/{cluster}/plan; POST A/clusters/{cluster}/route/checks""",
-    "read all of its project through the API": """
+    "read the whole project through the API": """
         GET /v1.0/{project_id}/clusters; GET C; GET C/upgrade/detail; GET C/target/{upgrade_type}/images
         GET C/index_snapshots; GET C/index_snapshot/policy; GET C/vpcepservice/connections
         GET A/clusters; GET A/clusters/{cluster}; GET A/clusters/{cluster}/activities; GET A/clusters/{cluster}/targets
@@ -38,10 +38,10 @@ _ROUTES = {
         GET A/status; GET A/clusters/{cluster}/status; GET A/tasks/{task_id}/status
         GET A/tasks/{task_id}/report; GET A/tasks/{task_id}/nodes; GET A/tasks/{task_id}/nodes/{node}
         GET A/images; GET A/images/{image}; GET A/keys; GET A/agencies; GET A/audit; GET A/faults; GET /metrics""",
-    "share the page": """
+    "share the web UI": """
         POST A/page-links; POST A/page-links {"person": "root", "shared": true}
         GET /share; POST /share; POST /share/{link_id}/end; POST /share/end""",
-    "open the rest of the page": """
+    "open the rest of the web UI": """
         GET /activity; GET /releases; GET /jobs/{operation_id}; GET /live/jobs/{operation_id}
         GET /clusters/{name}/snapshots; GET /live/clusters/{name}/snapshots; GET /clusters/{name}/rebuild
         GET /clusters/{name}/more; GET /clusters/{name}/nodes/{kind}; GET /tasks/{task_id}/more
@@ -66,7 +66,7 @@ _ROUTES = {
         POST /groups/checks; POST /groups/{operation_id}; POST /jobs/{operation_id}/abort
         POST /tasks/{task_id}/do/{action}; POST /tasks/{task_id}/rules
         POST A/tasks/{task_id}/finalize; GET /tasks/{task_id}/finalize; POST /tasks/{task_id}/finalize""",
-    "roll an upgrade back": """
+    "roll back an upgrade": """
         POST A/tasks/{task_id}/rollback; POST A/tasks/{task_id}/rollback/checks
         POST A/clusters/{cluster}/repositories/rotate
         GET /tasks/{task_id}/rollback; POST /tasks/{task_id}/rollback""",
@@ -99,7 +99,7 @@ _ROUTES = {
     "check by URL": "POST A/checks; POST /add/checks",
     "adopt, inspect and forget clusters": """
         POST A/adoptions; GET A/clusters/{cluster}/hosts; DELETE A/adoptions/{cluster}; POST /add""",
-    "name hosts, programs, scripts and hooks": """
+    "specify hosts, programs, scripts and hooks": """
         PUT A/clusters/{cluster}/hook; DELETE A/clusters/{cluster}/hook
         PUT A/clusters/{cluster}/spare-hosts/{host}; DELETE A/clusters/{cluster}/spare-hosts/{host}
         POST A/clusters/{cluster}/upgrade {"image": "opensearch:3.4.0", "policy": {"host_command": ["/none"]}}
@@ -110,7 +110,7 @@ _ROUTES = {
         POST A/clusters/{cluster}/replace {"node": "none", "host": "host.invalid"}
         POST /clusters/{name}/nodes/replace {"node": "none", "host": "host.invalid"}
         POST /clusters/{name}/nodes/replace/checks {"node": "none", "host": "host.invalid"}""",
-    "compare answers, and see their values": """
+    "compare responses, and view their values": """
         POST A/clusters/{cluster}/comparisons; GET /clusters/{name}/compare; POST /clusters/{name}/compare
         POST /clusters/{name}/comparisons/{comparison}/abort""",
     "add images": "POST A/images; POST /releases",

@@ -218,13 +218,13 @@ def test_a_profile_follows_the_rotation_of_its_own_key(command) -> None:
     _, first, _ = command("project", "create", "one")
     _, second, _ = command("key", "create")
     _, rotated, err = command("key", "rotate", second["ak"])
-    assert "save them now" in err
+    assert "save these secrets now" in err
     assert command("credentials")[1] == first
     _, rotated, err = command("key", "rotate", first["ak"])
-    assert "the profile of this home has these secrets" in err
+    assert "these secrets are saved in the profile in this state directory" in err
     assert command("credentials")[1] == rotated
     _, _, err = command("key", "revoke", first["ak"])
-    assert "no longer valid" in err
+    assert "now shows an invalid key" in err
     _, keys, _ = command("key", "list")
     assert [key["ak"] for key in keys["keys"]] == [second["ak"]]
     assert not {"sk", "token", "secret"} & keys["keys"][0].keys()

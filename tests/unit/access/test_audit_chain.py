@@ -191,11 +191,11 @@ def test_the_command_names_the_first_wrong_record(
 ) -> None:
     for name in ("one", "two", "three"):
         shardlift("project", "create", name)
-    assert shardlift("audit", "verify")[:2] == (0, "all 3 records fit their digests; the newest is record 3\n")
+    assert shardlift("audit", "verify")[:2] == (0, "all 3 records match their digests; the latest is record 3\n")
     change(fast_home, "UPDATE audit SET actor = 'somebody else' WHERE id = 2")
     code, _, err = shardlift("audit", "verify")
     assert code == 1
-    assert "someone has changed or inserted record 2" in err
+    assert "record 2 was modified or inserted" in err
 
 
 async def _lines(home: Path) -> list[str]:
@@ -210,16 +210,16 @@ def test_the_command_verifies_rotated_files(shardlift: Callable[..., tuple[int, 
     old.write_bytes(gzip.compress("\n".join(lines[:5]).encode()))
     new.write_text("\n".join(lines[5:]))
     code, _, err = shardlift("audit", "verify", "/dev/zero")
-    assert (code, "a line of more than 1048576 characters" in err) == (2, True), err
+    assert (code, "a line longer than 1048576 characters" in err) == (2, True), err
     assert shardlift("audit", "verify", str(old), str(new))[:2] == (
         0,
-        "all 9 records fit their digests; the newest is record 9\n",
+        "all 9 records match their digests; the latest is record 9\n",
     )
     code, found, _ = shardlift("audit", "verify", str(new), str(old), "--json")
     assert (code, found["field"], found["value"]) == (1, "record", 1)
-    for text in ("", "no record", '{"id": 1}', "{" * 100_000):
+    for text in ("", "no records", '{"id": 1}', "{" * 100_000):
         new.write_text(text)
         code, _, err = shardlift("audit", "verify", str(new))
-        assert (code, "no record in" in err) == (2, True)
+        assert (code, "no records in" in err) == (2, True)
     code, _, err = shardlift("audit", "verify", str(fast_home / "missing"))
     assert (code, "cannot read" in err) == (2, True)

@@ -58,7 +58,7 @@ async def test_a_viewer_stays_one_and_an_older_process_knows_none_of_its_secrets
     async with open_api(fast_home) as api:
         keys, database = api.service.keys, api.service.store.database
         project_id = (await api.service.create_project("one")).project_id
-        with pytest.raises(UsageError, match="may only look"):
+        with pytest.raises(UsageError, match="cannot be an administrator key"):
             await keys.create(project_id, administrator=True, viewer=True)
         first = await keys.create(project_id, viewer=True)
         second = await keys.rotate(first.ak)
@@ -200,7 +200,7 @@ async def test_secrets_are_bound_to_their_row(fast_home: Path) -> None:
             database.execute("UPDATE access_key SET secret = ? WHERE ak = ?", [encrypted, other.ak])
         # An attacker who can write to the database cannot give a key the secret of another key.
         assert await status(api, replace(other, sk=mine.sk)) == 401
-        with pytest.raises(EncryptionError, match=f"access_key/{other.ak} in the database"):
+        with pytest.raises(EncryptionError, match=f"access_key/{other.ak} was modified in the database"):
             await api.service.keys.check()
 
 

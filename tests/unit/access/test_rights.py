@@ -80,7 +80,9 @@ async def caller_of(world: World, level: str) -> Caller:
 def is_refusal(answer: httpx.Response) -> bool:
     if answer.headers.get("content-type") == "application/json":
         return answer.json().get("error_code") in {"CSS.0010", "APIGW.0301"}
-    forbidden = answer.status_code == 403 and re.search("may only look|[Oo]nly (an admin|the owner)", answer.text)
+    forbidden = answer.status_code == 403 and re.search(
+        "have read-only access|[Oo]nly (an admin|the owner)", answer.text
+    )
     return bool(forbidden) or answer.content == SIGNED_OUT or "/sign-in?" in answer.headers.get("location", "")
 
 
@@ -195,7 +197,7 @@ async def test_only_an_administrator_lets_a_path_rebuild_indices(world: World) -
     assert ['name="reindex"' in plan for plan in plans] == [False, True]
     for snapshot in ("", "yes"):
         answer = await operator.press(f"{here}/upgrade", image=NEW_ES, reindex="yes", snapshot=snapshot)
-        assert (answer.status_code, "Only an administrator may rebuild" in answer.text) == (403, True)
+        assert (answer.status_code, "Only an administrator can rebuild" in answer.text) == (403, True)
     assert await paths.of_cluster(cluster) == ()
 
     await paths.queue([UpgradeRequest(cluster.id, NEW_ES)])
@@ -204,7 +206,7 @@ async def test_only_an_administrator_lets_a_path_rebuild_indices(world: World) -
     async with world.service.leases.held(cluster.id) as lease:
         await JobJournal(world.service.store.database, lease).job_waits((await paths.newest(cluster)).id, blocked)
     for browser, may in ((operator, False), (ours, True)):
-        assert ("Rebuild them and go on" in (await browser.get(here)).text) is may
+        assert ("Rebuild and continue" in (await browser.get(here)).text) is may
         await browser.press(f"{here}/path/rebuild")
         assert (await paths.newest(cluster)).reindex is may
     records = (await world.service.audit.list(world.mine.project_id)).items
@@ -216,7 +218,7 @@ async def test_a_viewer_starts_no_check_that_works_on_hosts(own: World) -> None:
     viewer = replace(own, mine=await own.service.keys.create(own.mine.project_id, viewer=True))
     for check in ("checks", "plan", "route/checks"):
         refused = await viewer.call("POST", f"/api/v1/clusters/far/{check}", body={"batch_size": 0})
-        assert "works on its hosts" in assert_error(refused, 403, "CSS.0010")["message"]
+        assert "the check accesses its hosts" in assert_error(refused, 403, "CSS.0010")["message"]
         assert_error(await own.call("POST", f"/api/v1/clusters/far/{check}", body={"batch_size": 0}), 400, "CSS.0001")
         assert (await viewer.call("POST", f"/api/v1/clusters/books/{check}", body={"image": NEW})).status_code == 200
 

@@ -88,7 +88,10 @@ async def test_the_service_refuses_programs_and_hosts_without_the_help_of_a_rout
     calls += [(paths.plan, cluster, upgrade), (paths.begin, cluster, upgrade), (paths.queue, [upgrade])]
     calls += [(request, move) for request in (service.check_move, service.move) for move in moves]
     for request, *arguments in calls:
-        with calling(Level.ADMINISTRATOR), pytest.raises(NotPermittedError, match="only the owner of the home"):
+        with (
+            calling(Level.ADMINISTRATOR),
+            pytest.raises(NotPermittedError, match="only the owner of the state directory"),
+        ):
             await request(*arguments)
 
 
@@ -96,7 +99,7 @@ async def test_the_service_refuses_a_viewer_the_checks_that_work_on_hosts(world:
     cluster = await add_cluster_over_ssh(world)
     upgrade = UpgradeRequest(cluster.id, NEW)
     for request, *arguments in ((world.service.check, upgrade), (world.service.upgrade_paths.plan, cluster, upgrade)):
-        with calling(Level.VIEWER), pytest.raises(NotPermittedError, match="works on its hosts"):
+        with calling(Level.VIEWER), pytest.raises(NotPermittedError, match="the check accesses its hosts"):
             await request(*arguments)
 
 
@@ -107,7 +110,7 @@ async def test_a_request_that_forgets_its_right_is_only_for_the_owner_and_the_ru
             return "done"
 
     for level in {*Level} - {Level.OWNER}:
-        with calling(level), pytest.raises(NotPermittedError, match="names no right"):
+        with calling(level), pytest.raises(NotPermittedError, match="declares no permission"):
             Part().forgetful()
     with calling(Level.OWNER):
         assert Part().forgetful() == "done"

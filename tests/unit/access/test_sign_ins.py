@@ -89,7 +89,7 @@ async def test_all_links_of_a_key_end_whatever_their_name_and_token(api: ApiClie
     guest = await entered(api, link)
     browser = await with_token(api, (await api.service.keys.rotate(key.ak)).token)
     assert await guest.who() is not None, "the old token still counts"
-    assert "The shared links have ended" in (await browser.press("/share/end")).text
+    assert "The shared links were revoked" in (await browser.press("/share/end")).text
     assert (await guest.who(), (await Browser(api).get(link)).status_code) == (None, 404)
 
 

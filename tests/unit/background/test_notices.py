@@ -92,8 +92,8 @@ async def test_a_message_arrives_once_also_after_a_restart(fast_home: Path, rece
     found = json.loads(body)
     assert (found["cluster"], found["task_id"], found["nodes_total"]) == (world.cluster.name, task.id, 3)
     assert found["text"] == (
-        f"{world.cluster.name} is paused before its first node, until you resume it."
-        " It waits for an operator to resume it."
+        f"{world.cluster.name} is paused before its first node until you resume it. Waiting for an operator "
+        "to resume it."
     )
 
 
@@ -157,7 +157,7 @@ async def test_slack_and_mail_get_the_sentence(fast_home: Path, receiver: str) -
     (body, _), (text,) = Receiver.got[0], MailServer.got
     assert list(json.loads(body)) == ["text"]
     assert "To: ann@example.com, bob@example.com" in text
-    assert "Shardlift has started to work on" in text
+    assert "Shardlift has started working on" in text
 
 
 @pytest.mark.parametrize("trusted", [True, False])
@@ -203,7 +203,7 @@ async def test_services_of_apprise_get_the_sentence_once_if_one_of_them_works(fa
     ((body, _),) = Receiver.got
     found = json.loads(body)
     assert (found["title"], found["type"]) == ("Shardlift: books: started", "info")
-    assert found["message"].startswith("Shardlift has started to work on books")
+    assert found["message"].startswith("Shardlift has started working on books")
     assert [log["error"] for log in logs] == ["not accepted by JSON"]
 
 
@@ -272,18 +272,18 @@ def test_the_setting_of_apprise_is_checked_without_showing_a_secret(
     (tmp_path / "empty").write_text("# nothing yet\n")
     (tmp_path / "wrong").write_text("json://127.0.0.1/\nnope://hush\n")
     for setting, says in (
-        ("nope://hush", "does not understand URL 1"),
-        (str(tmp_path / "wrong"), "does not understand URL 2"),
-        (str(tmp_path / "empty"), "has no URL"),
+        ("nope://hush", "URL 1 in"),
+        (str(tmp_path / "wrong"), "URL 2 in"),
+        (str(tmp_path / "empty"), "contains no URL"),
         (str(tmp_path / "none"), "cannot be read"),
     ):
         with pytest.raises(UsageError, match=says) as caught:
             open_receivers(setting)
         assert "hush" not in str(caught.value.as_dict())
     monkeypatch.setitem(sys.modules, "apprise", None)  # as if it were not installed
-    with pytest.raises(UsageError, match="Apprise is missing") as caught:
+    with pytest.raises(UsageError, match="Apprise is not installed") as caught:
         open_receivers("json://127.0.0.1/")
-    assert "extra `apprise`" in str(caught.value.remedy)
+    assert "`apprise` extra" in str(caught.value.remedy)
 
 
 def test_each_end_of_a_task_and_a_standstill_are_events() -> None:

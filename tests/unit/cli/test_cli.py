@@ -46,7 +46,7 @@ def test_cluster_create_deals_roles_and_zones_and_shows_the_nodes(shardlift):
     assert {"cluster_id", "project_id", "name", "status", "nodes"} <= out.keys()
     assert {"id", "name", "url", "zone", "roles", "version", "pid"} <= out["nodes"][0].keys()
     assert out["nodes"][0]["pid"] > 0
-    assert "booting 7 nodes of opensearch:3.4.0" in err
+    assert "starting 7 nodes of opensearch:3.4.0" in err
 
 
 def test_a_new_home_gets_its_first_project_with_the_first_cluster(books, fast_home):
@@ -84,7 +84,7 @@ def test_with_several_projects_and_no_profile_a_person_chooses_one(shardlift, fa
 def test_only_the_first_projects_keys_are_kept(shardlift, fast_home):
     _, first, _ = shardlift("project", "create", "one", "--json")
     _, _, err = shardlift("project", "create", "two")
-    assert "save them now" in err
+    assert "save these secrets now" in err
     assert first["sk"] in (fast_home / "credentials.toml").read_text()
     _, out, _ = shardlift("project", "list", "--json")
     assert [project["name"] for project in out["projects"]] == ["one", "two"]
@@ -142,18 +142,18 @@ def test_check_reports_findings_and_ends_with_three_when_one_blocks(books):
     code, out, _ = books("check", "books", *TO, "--backup-check", "--json")
     assert (code, out["ok"], out["findings"][0]["rule"]) == (3, False, "indices_backed_up")
     code, text, _ = books("check", "books", "--to", " OpenSearch 3.4.0", "--backup-check")
-    assert (code, text.splitlines()[0]) == (3, "✗ books cannot go to OpenSearch 3.4.0 yet. Fix one thing first.")
+    assert (code, text.splitlines()[0]) == (3, "✗ books cannot be upgraded to OpenSearch 3.4.0 yet. Fix 1 issue first.")
 
 
 def test_check_writes_its_report_for_a_known_cluster_too(books, tmp_path):
     page = tmp_path / "report.html"
     assert books("check", "books", *TO, "--report", str(page))[0] == 0
     text = page.read_text()
-    assert "<h1>books can go to OpenSearch 3.4.0 now.</h1>" in text
-    assert "<dt>Runs</dt><dd>OpenSearch 2.19.4</dd>" in text
+    assert "<h1>books can be upgraded to OpenSearch 3.4.0 now.</h1>" in text
+    assert "<dt>Version</dt><dd>OpenSearch 2.19.4</dd>" in text
     assert text.count("<td>books-ess-esn-") == 3, "the plan has all nodes"
     assert books("check", "books", *TO, "--backup-check", "--report", str(page))[0] == 3
-    assert "yet. Fix one thing first.</h1>" in page.read_text()
+    assert "yet. Fix 1 issue first.</h1>" in page.read_text()
 
 
 @pytest.mark.parametrize("words", [("restart",), ("migrate", "--from", "zone-a", "--to", "b")])
@@ -169,7 +169,7 @@ def test_nodes_are_chosen_by_the_roles_of_cluster_create(books, words):
 def test_a_refused_upgrade_names_rule_evidence_and_remedy(books):
     code, out, err = books("upgrade", "books", *TO, "--backup-check", "--json")
     assert code == 3
-    assert out["findings"][0]["evidence"] == "none is in one"
+    assert out["findings"][0]["evidence"] == "no index is in a snapshot"
     assert err.count("indices_backed_up") == 1
     assert err.count("\n      shardlift snapshot create books\n") == 1
     assert books("task", "list", "books", "--json")[1]["total"] == 0
@@ -184,7 +184,7 @@ def test_a_task_without_a_server_waits_can_be_controlled_and_protects_the_cluste
     assert {"node", "order", "name", "status", "begin", "end", "desc"} <= task["steps"][0].keys()
     assert (task["status"], len(task["steps"]), task["eta_s"]) == ("RUNNING", 39, None)
     number = task["task_id"]
-    assert f"run `shardlift task watch {number}`, which does the work itself" in err
+    assert f"run `shardlift task watch {number}`, which runs the task itself" in err
     assert books("cluster", "delete", "books")[0] == 5
     assert books("cluster", "delete", "books", "--yes")[0] == 5
     assert books("upgrade", "books", *TO)[0] == 5
@@ -200,7 +200,7 @@ def test_ctrl_c_ends_cleanly_and_says_what_happens_to_the_task(shardlift):
     assert shardlift("cluster", "show", "books", application=interrupted)[0] == 130
     code, _, err = shardlift("task", "watch", "t1", application=interrupted)
     assert code == 130
-    assert "the server continues the work; `shardlift task watch t1` shows it again" in err
+    assert "the server continues the task; run `shardlift task watch t1` to follow it again" in err
 
 
 def test_an_unexpected_error_is_one_line_and_a_log(shardlift, fast_home):
@@ -220,7 +220,7 @@ def test_tables_show_the_same_as_the_documents(books):
         assert str(value) in shown
     assert [word for word in ("2.19.4_", "PID", "None") if word in shown] == []
     assert books("fault", "add", "books", "dies", "--node", "1")[0] == 0
-    assert "no answer" in books("cluster", "show", "books")[1]
+    assert "no response" in books("cluster", "show", "books")[1]
 
 
 def test_the_error_names_a_bad_setting_and_its_value(shardlift, monkeypatch):
@@ -251,7 +251,7 @@ def test_a_traffic_hook_is_set_shown_and_removed_without_its_secrets(books):
     assert "hush" not in err
     code, _, err = books("cluster", "hook", "books", "--haproxy", "/nowhere", "--backend", "a", "--backend", "b")
     assert code == 1
-    assert err.startswith("error: Shardlift cannot reach HAProxy's socket /nowhere")
+    assert err.startswith("error: Shardlift cannot connect to the HAProxy socket /nowhere")
     assert "/bin/echo" in books("cluster", "hook", "books", "--command", "/bin/echo 'a b' {action} {node}")[1]
     assert "None" not in books("cluster", "show", "books")[1]
     assert books("cluster", "hook", "books", "--none")[0] == 0
@@ -271,7 +271,7 @@ def test_secrets_of_a_hook_come_from_a_file_or_standard_input(books, fast_home, 
     assert "process list" not in err
     words = ("--url", "https://lb/{action}/{node}", "--header", "X-Auth: hush")
     _, _, err = books("cluster", "hook", "books", *words)
-    assert "warning: everyone on this machine can read --header in the process list" in err
+    assert "warning: every user on this machine can see --header in the process list" in err
     assert "hush" not in err
 
 

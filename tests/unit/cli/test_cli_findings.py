@@ -31,7 +31,7 @@ def test_equal_findings_are_printed_once_and_hide_no_other(capsys) -> None:
     assert lines[:5] == [
         "✗ index_compatible fails  [index_compatible]",
         "    logs-0, logs-1, logs-2, logs-3, logs-4 and 4995 more",
-        "    Seen: seen",
+        "    Evidence: seen",
         "    For logs-0:",
         "      DELETE logs-0",
     ]
@@ -39,7 +39,7 @@ def test_equal_findings_are_printed_once_and_hide_no_other(capsys) -> None:
         "✗ java_available fails  [java_available]",
         "✗ disk_watermarks fails  [disk_watermarks]",
     ]
-    assert lines[-3:] == ["    n0, n1, n2, n3, n4 and 495 more", "    Seen: seen", "    Free the disk"]
+    assert lines[-3:] == ["    n0, n1, n2, n3, n4 and 495 more", "    Evidence: seen", "    Free the disk"]
 
 
 def test_a_few_keep_their_own_remedies(capsys) -> None:
@@ -68,4 +68,4 @@ def test_each_line_to_copy_is_exactly_what_the_tests_of_remedies_carry_out(remed
 
 def test_the_verdict_counts_them_as_one_problem() -> None:
     said = verdict(make_cluster("p1", IMAGE, "logs"), "go", [Finding(**one) for one in MANY], ()).sentence
-    assert said.endswith("Fix three things first")
+    assert said.endswith("Fix 3 issues first")

@@ -29,7 +29,7 @@ def tasks(shardlift, name: str) -> list[dict]:
 
 def test_clusters_go_in_the_typed_order_each_after_its_snapshot(two) -> None:
     code, group, err = two("upgrade", "staging", "prod", *TO, "--snapshot", "--watch", "--json")
-    assert (code, group["status"], err.count("does the work itself")) == (0, "SUCCESS", 1)
+    assert (code, group["status"], err.count("runs the task itself")) == (0, "SUCCESS", 1)
     assert group["summary"]["sentence"] == "Both clusters are upgraded to OpenSearch 3.4.0"
     assert [(one["name"], one["route"]["snapshot"]) for one in group["clusters"]] == [("staging", True), ("prod", True)]
     assert tasks(two, "staging")[0]["ended_at"] <= tasks(two, "prod")[0]["created_at"]
@@ -44,8 +44,8 @@ def test_a_failure_holds_the_rest_and_watching_the_last_cluster_continues_all(tw
     assert two("fault", "add", "staging", "no-start", "--node", "1", "--times", "1")[0] == 0
     code, out, err = two("upgrade", "staging", "prod", *TO)
     assert (code, "`shardlift route watch prod`" in err) == (0, True)
-    assert out.splitlines()[0] == "◷ staging is about to go to OpenSearch 3.4.0."
-    assert out.splitlines()[-1].split() == ["◷", "prod", "Begins", "after", "staging"]
+    assert out.splitlines()[0] == "◷ staging is about to be upgraded to OpenSearch 3.4.0."
+    assert out.splitlines()[-1].split() == ["◷", "prod", "Starts", "after", "staging"]
 
     code, path, err = two("route", "watch", "prod", "--json")
     assert (code, path["hop"], tasks(two, "prod")) == (1, 0, [])
@@ -59,11 +59,11 @@ def test_nothing_begins_unless_all_clusters_can(two) -> None:
     assert two("fault", "add", "prod", "disk-full", "--node", "1")[0] == 0
     create(two, "legacy", "opensearch:1.3.20")
     code, error, _ = two("upgrade", "staging", "prod", *TO, "--json")
-    assert (code, error["message"]) == (3, "no cluster has begun, because prod cannot begin now")
+    assert (code, error["message"]) == (3, "no upgrade was started, because prod cannot be upgraded now")
     assert all(one["subject"].endswith("prod") for one in error["findings"])
     code, out, err = two("upgrade", "staging", "legacy", *TO)
     assert (code, "add --yes" in err, "with --reindex" in err) == (3, True, True)
-    assert "It takes 2 hops, through opensearch:2.19.6; 5 indices must be rebuilt on the way." in out
+    assert "It takes 2 hops, through opensearch:2.19.6; 5 indices must be rebuilt between hops." in out
     assert "2 clusters have no complete snapshot" in out
     for words, expected in ((["staging"], 2), (["nowhere"], 4), (["prod", "--commands"], 2)):
         assert two("upgrade", "staging", *words, *TO)[0] == expected
@@ -75,10 +75,10 @@ def test_the_report_of_a_check_has_what_a_change_request_asks_for(two, tmp_path:
     code, out, err = two("check", "prod", *TO, *chosen, "--report", str(tmp_path / "plan.html"))
     assert (code, "--gate heap_percent=85 --window" in out) == (0, True), err
     facts = dict(re.findall("<dt>(.*)</dt><dd>(.*)</dd>", (tmp_path / "plan.html").read_text()))
-    assert [facts[name] for name in ("Runs", "Maintenance window", "Gates")] == [
+    assert [facts[name] for name in ("Version", "Maintenance window", "Gates")] == [
         "OpenSearch 2.19.4", "sat 01:00-05:00 UTC", "heap_percent=85"
     ]  # fmt: skip
-    assert facts["Canary"].endswith("-1 goes first, and waits for an approval")
+    assert facts["Canary"].endswith("-1 goes first, and waits for approval")
 
 
 def test_a_snapshot_first_is_enough_for_the_backup_check(two) -> None:

@@ -31,11 +31,11 @@ def test_the_first_page_has_first_steps_and_each_command_in_a_group(shardlift, h
     assert lines[:8] == [
         "Upgrade Elasticsearch and OpenSearch clusters node by node.",
         "",
-        "  shardlift check https://node-1:9200 --user admin  can it be upgraded?",
-        "  shardlift cluster adopt prod URL --ssh ops@       let Shardlift know it",
+        "  shardlift check https://node-1:9200 --user admin  check it",
+        "  shardlift cluster adopt prod URL --ssh ops@       register it",
         "  shardlift upgrade prod --to 3.8 --watch           upgrade it",
         "",
-        "Every day",
+        "Common commands",
         lines[7],
     ]
     assert lines[7].split()[0] == "status"
@@ -66,6 +66,6 @@ def test_each_named_option_exists(leaves):
 def test_many_options_stand_in_groups_with_named_values(help_of):
     page = help_of("upgrade")
     titles = re.findall(r"^([A-Z][a-z ]+)\n  ", page, re.MULTILINE)
-    assert titles == ["Examples", "Arguments", "Options", "Safety", "Timing", "Who works on the hosts", "Output"]
-    assert re.search(r"^  --batch-size N +Largest.*Default: 1\.", page, re.MULTILINE | re.DOTALL)
+    assert titles == ["Examples", "Arguments", "Options", "Safety", "Timing", "Host access", "Output"]
+    assert re.search(r"^  --batch-size N +Maximum.*Default: 1\.", page, re.MULTILINE | re.DOTALL)
     assert "--to ZONES" in help_of("migrate")

@@ -10,7 +10,7 @@ SIM = ("--image", "opensearch:2.19.4", "--driver", "sim", "--data", "1MiB", "--s
 
 def test_a_task_is_named_by_its_cluster_or_by_the_start_of_its_id(books) -> None:
     code, _, err = books("task", "show", "books")
-    assert (code, "cluster books has no task yet" in err) == (4, True)
+    assert (code, "cluster books has no tasks yet" in err) == (4, True)
     begun = books("upgrade", "books", *TO, "--json")[1]
     first = begun["task_id"]
     for ref in ("books", first[:4], first[:13].upper().replace("-", "_"), first.upper(), begun["cluster_id"].upper()):

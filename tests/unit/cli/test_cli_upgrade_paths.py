@@ -21,9 +21,9 @@ def books(shardlift):
 def test_an_upgrade_path_starts_only_when_a_person_approves_it(books) -> None:
     code, out, err = books("upgrade", "books", "--to", "opensearch:3.4.0")
     assert code == 3
-    assert out.startswith("✓ books can go to OpenSearch 3.4.0 in 3 hops now.\n")
+    assert out.startswith("✓ books can be upgraded to OpenSearch 3.4.0 in 3 hops now.\n")
     assert "  1  Elasticsearch 6.8.23 to OpenSearch 1.3.20\n  2  OpenSearch 1.3.20 to OpenSearch 2.19.6\n" in out
-    assert "2.19.6\n     It cannot open 5 indices: index-1" in out
+    assert "2.19.6\n     This version cannot open 5 indices: index-1" in out
     assert "`shardlift upgrade books --to opensearch:3.4.0 --yes`" in err
     assert books("task", "list", "books", "--json")[1] == {"total": 0, "tasks": []}
 
@@ -39,7 +39,7 @@ def test_an_upgrade_path_starts_only_when_a_person_approves_it(books) -> None:
         (HOPS[1], "WAITING"),
         (HOPS[2], "WAITING"),
     ]
-    assert "run `shardlift route watch books`, which does the work itself" in err
+    assert "run `shardlift route watch books`, which runs the task itself" in err
     (task,) = books("task", "list", "books", "--json")[1]["tasks"]
     assert task["task_id"] == document["hops"][0]["task_id"]
     assert task["route"] == {"route_id": document["route_id"], "hop": 1, "hops_total": 3}
@@ -89,7 +89,7 @@ def test_the_error_says_that_no_upgrade_path_leads_there(books) -> None:
     code, document, _ = books("upgrade", "books", "--to", "opensearch:3.4.0", "--via", "opensearch:3.6.0", "--json")
     assert (code, document["error"]) == (3, "refused")
     assert (
-        "no upgrade path leads from elasticsearch 6.8.23 to opensearch:3.4.0 through opensearch:3.6.0"
+        "there is no upgrade path from elasticsearch 6.8.23 to opensearch:3.4.0 through opensearch:3.6.0"
         in document["message"]
     )
     assert books("route", "show", "books")[0] == 4
@@ -102,9 +102,9 @@ def test_watching_a_waiting_upgrade_path_says_how_to_continue_it(books) -> None:
     assert "run `shardlift route watch books`" in err.splitlines()[-1]
     shown = books("route", "show", "books")[1].splitlines()
     assert shown[0].endswith(" 5 indices are too old for OpenSearch 2.19.6.")
-    assert shown[2:4] == ["  ✓  hop 1  OpenSearch 1.3.20  done", "  ·  hop 2  OpenSearch 2.19.6  not begun"]
+    assert shown[2:4] == ["  ✓  hop 1  OpenSearch 1.3.20  done", "  ·  hop 2  OpenSearch 2.19.6  not started"]
     _, out, err = books("route", "abort", "books")
-    assert out.startswith("! The upgrade path of books to OpenSearch 3.4.0 is aborted. No further hop begins.\n")
+    assert out.startswith("! The upgrade path of books to OpenSearch 3.4.0 was aborted. No further hops will start.\n")
     assert err == "", "no task is left that anything must drive"
 
 

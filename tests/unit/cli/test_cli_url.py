@@ -85,7 +85,7 @@ def test_commands_for_this_machine_refuse_a_url(home, monkeypatch, capsys):
     monkeypatch.setenv("SHARDLIFT_URL", "http://127.0.0.1:1")
     for word in ("credentials", "serve", "demo", "emulate"):
         assert run([word]) == 2
-        assert f"`shardlift {word}` cannot use --url" in capsys.readouterr().err
+        assert f"`shardlift {word}` does not support --url" in capsys.readouterr().err
     assert list(home.iterdir()) == []
 
 
@@ -111,7 +111,7 @@ def test_the_client_asks_a_busy_server_again():
 
 def test_the_error_names_a_server_that_does_not_answer():
     pauses = []
-    with pytest.raises(ShardliftError, match=r"does not answer at 127\.0\.0\.1:1") as raised:
+    with pytest.raises(ShardliftError, match=r"at 127\.0\.0\.1:1 is not responding") as raised:
         client("http://127.0.0.1:1", pauses).get("clusters")
     assert raised.value.value == "http://127.0.0.1:1"
     assert "shardlift serve" in raised.value.remedy
@@ -119,14 +119,14 @@ def test_the_error_names_a_server_that_does_not_answer():
 
 
 def test_errors_of_the_server_keep_their_kind_value_and_remedy():
-    body = json.dumps({"error": "not_found", "message": "no such cluster", "remedy": "look", "value": "x"}).encode()
-    with answering((404, {}, body)) as (url, _), pytest.raises(NotFoundError, match="no such cluster") as raised:
+    body = json.dumps({"error": "not_found", "message": "cluster not found", "remedy": "look", "value": "x"}).encode()
+    with answering((404, {}, body)) as (url, _), pytest.raises(NotFoundError, match="cluster not found") as raised:
         client(url).get("clusters", "x")
     assert (raised.value.remedy, raised.value.value) == ("look", "x")
 
 
 def test_a_server_without_the_request_may_be_an_older_one():
-    with answering((404, {}, b"{}")) as (url, _), pytest.raises(ShardliftError, match="answered 404") as raised:
+    with answering((404, {}, b"{}")) as (url, _), pytest.raises(ShardliftError, match="returned 404") as raised:
         client(url).get("audit", "verification")
     assert "restart it with this version" in raised.value.remedy
 
@@ -134,11 +134,11 @@ def test_a_server_without_the_request_may_be_an_older_one():
 @pytest.mark.parametrize(
     ("answer", "says"),
     [
-        ((401, {}, b"{}"), "does not accept the token"),
-        ((200, {}, b"<html>"), "no JSON document"),
-        ((200, {}, b"[]"), "no JSON document"),
-        ((500, {}, b"oh"), "answered 500"),
-        ((302, {"Location": "http://127.0.0.1:1/elsewhere"}, b""), "answered 302"),
+        ((401, {}, b"{}"), "rejected the token"),
+        ((200, {}, b"<html>"), "a response that is not JSON"),
+        ((200, {}, b"[]"), "a response that is not JSON"),
+        ((500, {}, b"oh"), "returned 500"),
+        ((302, {"Location": "http://127.0.0.1:1/elsewhere"}, b""), "returned 302"),
     ],
 )
 def test_other_answers_are_errors_with_a_remedy(answer, says):
@@ -156,7 +156,7 @@ def test_answers_of_another_program_are_errors(answer):
 
 @pytest.mark.parametrize("url", ["", "shardlift:8450", "file:///etc/passwd", "http://", "http://[", "http://a:b@host"])
 def test_the_client_refuses_a_wrong_url(url):
-    with pytest.raises(UsageError, match="not the URL of a server"):
+    with pytest.raises(UsageError, match="not a valid server URL"):
         client(url)
 
 
@@ -165,5 +165,5 @@ def test_no_error_shows_an_unusable_token(home, monkeypatch, capsys, token):
     monkeypatch.setenv("SHARDLIFT_TOKEN", token)
     assert run(["--url", "http://127.0.0.1:1", "cluster", "list"]) == 2
     out, err = capsys.readouterr()
-    assert "the token has characters that no token has" in err
+    assert "the token contains invalid characters" in err
     assert "secret" not in out + err

@@ -73,7 +73,7 @@ def test_a_failed_download_is_no_package(tmp_path: Path, kind: str) -> None:
     file = tmp_path / f"opensearch-3.4.0-linux-x64.{kind}"
     for content in (b"", b"<html>403 Forbidden</html>", PACKAGES["rpm" if kind == "deb" else "deb"]):
         file.write_bytes(content)
-        with pytest.raises(UsageError, match=f"is no {kind} package"):
+        with pytest.raises(UsageError, match=f"is not a {kind} package"):
             read_extra(file)
 
 
@@ -82,10 +82,10 @@ def test_other_files_are_no_extras_and_strange_ones_are_refused(tmp_path: Path) 
         archive.writestr("opensearch-3.4.0/modules/x/plugin-descriptor.properties", "name=x\nopensearch.version=3.4.0")
     assert read_extra(tmp_path / "engine.zip") is None
     (tmp_path / "engine.deb").write_bytes(b"package")
-    with pytest.raises(ShardliftError, match="does not say which release"):
+    with pytest.raises(ShardliftError, match="does not contain a version"):
         read_extra(tmp_path / "engine.deb")
     outside = make_plugin(tmp_path / "bad.zip", "name=../../x\nopensearch.version=3.4.0\n")
-    with pytest.raises(ShardliftError, match="unusual name"):
+    with pytest.raises(ShardliftError, match="invalid name"):
         read_extra(outside)
 
 

@@ -33,7 +33,7 @@ def test_the_report_of_a_command_has_each_failed_attempt_with_its_cause(shardlif
     failures = [(one["kind"], one["node"], one["order"], one["at"] < one["until"]) for one in found["interruptions"]]
     assert (code, failures) == (0, [("failure", "books-ess-esn-1-1", SubStep.NODE_START, True)] * 2)
     html = (tmp_path / "report.html").read_text()
-    failed = [line for line in history(html) if line.startswith("books-ess-esn-1-1 failed at its node start: ")]
+    failed = [line for line in history(html) if line.startswith("books-ess-esn-1-1 failed during node start: ")]
     assert ["Unrecognized VM option" in line for line in failed] == [True, True]
     assert [html.count(f'<rect class="{phase}" x=') for phase in ("fail", "hold")] == [2, 2]
 
@@ -59,10 +59,12 @@ async def test_page_and_api_tell_of_each_wait_once_and_of_an_earlier_releases_fa
     assert kinds == [("gates", False), ("pause", False), ("window", True)]
     page = await (await with_token(world.api, world.mine.token)).get(f"/tasks/{task.id}/report")
     assert history(page.text) == history(found["html"])
-    assert [re.sub(r"[\d.]+ m?s ", "", line) for line in history(page.text) if line.startswith("It ")] == [
-        "It waited for its gates (heap 91 %)",
-        "It was paused, and waited for an operator to resume it",
-        "It waits for its maintenance window.",
+    assert [
+        re.sub(r"[\d.]+ m?s ", "", line) for line in history(page.text) if "aited " in line or "aiting " in line
+    ] == [
+        "Waited for its gates (heap 91 %)",
+        "Paused, and waited for an operator to resume it",
+        "Waiting for its maintenance window.",
     ]
 
     row = replace(task.steps_of(second)[1], status=StepStatus.FAILED, desc="no room", end=service.clock.now())

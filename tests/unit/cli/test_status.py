@@ -57,36 +57,16 @@ def loaded(name: str, heap: int, version: str = "2.19.4"):
     return replace(member(name, version=version), heap_used_percent=heap, **disk)
 
 
-def test_a_cluster_that_waits_for_approval(narrow, capsys) -> None:
+def test_a_cluster_that_waits_for_approval(narrow, capsys, snapshot) -> None:
     asked = Wait(WaitKind.APPROVAL, "approval", {"task_id": "t", "copies_held": 0})
     one = planned(standing(SubStep.CLUSTER_REJOIN, policy=Policy(canary=True)), canary=True)
     one = with_row(one, SubStep.CLUSTER_REJOIN, progress=asked.as_progress())
     one = replace(one, seen=Reading(one.now, GREEN, (loaded(ONE, 9, "3.4.0"), loaded(TWO, 61), loaded(THREE, 58))))
     print_cluster(status_of(one, THREE), everything=False)
-    assert (
-        _STYLE.sub("", capsys.readouterr().out)
-        == """\
-◆ books waits for your approval: the canary books-ess-esn-1-1 runs OpenSearch
-  3.4.0.
-  It holds no data yet, so an error there harms nothing. It has waited since
-  02:34 UTC.
-
-  health   green, 3 nodes, 10 shard copies, 144.0 GiB used on the data disks
-  clients  each shard has a copy that answers
-  task     upgrade from 2.19.4 to 3.4.0, started at 02:23 UTC by ops
-
-  NODE               ROLES         VERSION  HEAP  DISK  NOW
-  books-ess-esn-1-1  data, master  3.4.0     9 %  48 %  canary, takes no shards
-  books-ess-esn-2-1  data, master  2.19.4   61 %  48 %  goes next
-  books-ess-esn-3-1  data, master  2.19.4   58 %  48 %  elected master
-
-Approve books-ess-esn-1-1:
-  shardlift task approve books
-"""
-    )
+    assert _STYLE.sub("", capsys.readouterr().out) == snapshot
 
 
-def test_of_100_nodes_those_that_differ_have_a_line(narrow, capsys) -> None:
+def test_of_100_nodes_those_that_differ_have_a_line(narrow, capsys, snapshot) -> None:
     nodes = tuple(replace(CLUSTER.nodes[0], id=f"n{at}", name=f"es-{at}", zone="abc"[at % 3]) for at in range(100))
     cluster, done = replace(CLUSTER, nodes=nodes), 40 * STEPS + SubStep.NODE_START
     seen = tuple(loaded(f"es-{at}", 30 + at // 2, "3.4.0" if at < 40 else "2.19.4") for at in range(100) if at != 40)
@@ -94,41 +74,21 @@ def test_of_100_nodes_those_that_differ_have_a_line(narrow, capsys) -> None:
     one = Standing(cluster, Reading(now, GREEN, seen), now, make_task(cluster, IMAGE, done=done), IMAGE)
     found = status_of(one, "es-99")
     print_cluster(found, everything=False)
-    assert (
-        _STYLE.sub("", capsys.readouterr().out).partition("  NODE")[2]
-        == """\
-      ZONE     ROLES         VERSION  HEAP     DISK  NOW
-  es-40     b                                              starts
-  es-41     c        data, master  2.19.4   50 %     48 %  goes next
-  es-99     a        data, master  2.19.4   79 %     48 %  elected master
-  40 nodes  3 zones  data, master  3.4.0    30-49 %  48 %  done
-  57 nodes  3 zones  data, master  2.19.4   51-79 %  48 %
-  --all lists each node.
-"""
-    )
+    assert _STYLE.sub("", capsys.readouterr().out) == snapshot
     print_cluster(found, everything=True)
-    assert capsys.readouterr().out.count("  es-") == 100
+    assert _STYLE.sub("", capsys.readouterr().out).partition("  NODE")[2].count("  es-") == 100
     print_task(document(replace(one.task, bytes_moved=178_956_970_660)), found, verbose=False)
     shown = _STYLE.sub("", capsys.readouterr().out)
     assert "moved     166.7 GiB" in shown
     assert re.findall(r"^  \S (\S+)", shown, re.MULTILINE) == ["37", *(f"es-{at}" for at in range(37, 44)), "56"]
 
 
-def test_all_clusters_begin_with_those_that_need_a_person(books) -> None:
+def test_all_clusters_begin_with_those_that_need_a_person(books, snapshot) -> None:
     for name in ("logs", "shop", *(f"dev-{at}" for at in range(5))):
         assert books("cluster", "create", name, *SIM, "--nodes", "2", "--replicas", "0")[0] == 0
     assert books("fault", "add", "logs", "disk-full", "--node", "1")[0] == 0
     assert books("restart", "books")[0] == books("task", "pause", "books")[0] == 0
-    assert books("status") == (0, """\
-1 of 8 clusters is in trouble, and 1 waits for you.
-
-✗ logs   Disk full: logs-ess-esn-1-1 is above the flood-stage watermark
-◆ books  Paused until someone resumes it
-✓ 6 more are green; 6 can be upgraded (--all lists them)
-
-See what to do:
-  shardlift status logs
-""", "")  # fmt: skip
+    assert books("status") == (0, snapshot, "")
     assert books("status", "--all")[1].count("3.8.0 is available") == 6
     found = books("status", "--json")[1]
     assert [one["name"] for one in found["clusters"]][:3] == ["logs", "books", "dev-0"]
@@ -146,15 +106,17 @@ def test_short_answers_say_what_is_true_now_and_never_urge_to_remove_a_window(bo
 
     closed = f"{datetime.now(UTC) + timedelta(days=3):%a} 01:00-02:00 UTC"
     begun = said("upgrade", "books", *TO, "--window", closed)
-    assert re.match(r"◷ books begins by itself on \w+ at TIME.\n  It waits for its maintenance window", begun)
-    assert "begins by itself" in said("task", "show", "books")
+    assert re.match(r"◷ books will start automatically on \w+ at TIME.\n  Waiting for its maintenance window", begun)
+    assert "will start automatically" in said("task", "show", "books")
     assert said("task", "list", "books").splitlines()[1].split()[1:4] == ["upgrade", "to", "3.4.0"]
     paused = said("task", "pause", "books").splitlines()
-    assert paused[0] == "◆ books is paused before its first node, until you resume it."
+    assert paused[0] == "◆ books is paused before its first node until you resume it."
     assert paused[2:] == ["Resume:", "  shardlift task resume books"]
-    assert said("task", "resume", "books").startswith("◷ Resumed. books begins by itself")
-    assert said("task", "policy", "books", "--no-windows").startswith("✓ The task follows this policy from the next")
-    assert said("task", "abort", "books").startswith("▶ books ends its upgrade at the next safe point")
+    assert said("task", "resume", "books").startswith("◷ Resumed. books will start automatically")
+    assert said("task", "policy", "books", "--no-windows").startswith(
+        "✓ The task uses this policy starting with the next"
+    )
+    assert said("task", "abort", "books").startswith("▶ books: aborting the upgrade at the next safe point")
 
 
 def test_a_task_of_an_older_server_is_still_shown(books, fast_home) -> None:
@@ -174,18 +136,18 @@ def test_a_closed_gate_is_named() -> None:
     waits = Wait(WaitKind.GATES, "its gates", {"task_id": "t", "findings": found})
     one = standing(STEPS, between_nodes=waits, policy=Policy(gates=Gates(heap_percent=10)))
     assert summary(one).detail == f"The gate heap_percent is closed at {TWO}: 40 %, the limit is 10 %."
-    assert brief(one, may_act=True)[1] == "Continues by itself when its gates open (heap_percent)"
+    assert brief(one, may_act=True)[1] == "Continues automatically when its gates open (heap_percent)"
 
 
 def test_a_pause_says_what_stays_changed() -> None:
     one = standing(STEPS, paused=True, at_rest=True)
     one = replace(one, seen=replace(one.seen, nodes=(loaded(ONE, 9, "3.4.0"), member(TWO), member(THREE))))
-    assert summary(one).detail.endswith("Until then, rebalancing stays off, and two versions run side by side.")
+    assert summary(one).detail.endswith("Until then, rebalancing stays disabled, and the cluster runs two versions.")
 
 
 def test_a_result_names_the_zone_and_explains_more_bytes_than_planned() -> None:
     ended = {"status": TaskStatus.SUCCESS, "ended_at": START, "kind": TaskKind.AZ_MIGRATION, "bytes_moved": 3 * 2**30}
     one = planned(standing(3 * STEPS, **ended), to_zone="b", leaving=Leaving(9, 2**30))
     found = summary(with_row(one, 0, evidence={"bytes_moved": 2**30}))
-    assert found.sentence == "books has moved 3 nodes to zone b"
-    assert found.facts[1].why == "1.0 GiB were evacuated; the rest is recovery and rebalancing"
+    assert found.sentence == "books moved 3 nodes to zone b"
+    assert found.facts[1].why == "1.0 GiB evacuated; the rest is recovery and rebalancing"

@@ -72,26 +72,17 @@ def drawn(view: TaskView, rows: int = 24, encoding: str = "utf-8") -> list[str]:
     return [re.sub(r" +\d+ d( \d+ h)?$", "", re.sub("[⠀-⣿]", "@", line.plain)) for line in sheet.lines]
 
 
-def test_the_view_has_the_sentence_each_node_and_the_cluster() -> None:
+def test_the_view_has_the_sentence_each_node_and_the_cluster(snapshot) -> None:
     first, *others = drawn(TaskView(followed(STEPS + 10, {"waiting_for": "the engine"})))
-    assert first.startswith("▶ books upgrades node 2 of 3")
-    assert others == [
-        "  ━━━━━━━━━━━━━━━━━━━━━━━━━━━━────────────────────  upgrade to OpenSearch 3.4.0",
-        "",
-        "  ✓ books-ess-esn-1-1  3.4.0, was away for 5 min                         12 min",
-        "  @ books-ess-esn-2-1  Node start (10 of 12): waits for the engine",
-        "  · books-ess-esn-3-1",
-        "",
-        "  cluster  yellow as expected: 28 replicas wait for books-ess-esn-2-1",
-        "  clients  each shard has a copy that answers",
-    ]
+    assert first.startswith("▶ books: upgrading node 2 of 3")
+    assert "\n".join(others) == snapshot
 
 
 def test_many_nodes_are_counted_and_the_view_is_never_taller_than_the_terminal() -> None:
     view = TaskView(followed(40 * STEPS + 1, nodes=100, at_once=30))
     lines = drawn(view, rows=13)
     assert {"  ✓ 40 nodes done", "  @ books-ess-esn-41-1  Safety check (1 of 12)", "  · 30 nodes to go"} <= set(lines)
-    more = re.fullmatch(r"  ▶ (\d+) more at work", lines[-5])
+    more = re.fullmatch(r"  ▶ (\d+) more in progress", lines[-5])
     assert int(more[1]) + sum(" of 12)" in line for line in lines) == 30
     assert all(len(drawn(view, rows)) < rows for rows in (12, 24, 50))
     assert "".join(drawn(view, encoding="ascii")).isascii()
@@ -99,7 +90,7 @@ def test_many_nodes_are_counted_and_the_view_is_never_taller_than_the_terminal()
 
 def test_the_wait_for_approval_has_its_command_by_name_and_the_question() -> None:
     lines = drawn(TaskView(followed(11, APPROVAL), asks=True))
-    assert "  ◆ books-ess-esn-1-1  canary, waits for approval" in lines
+    assert "  ◆ books-ess-esn-1-1  canary, waiting for approval" in lines
     assert lines[-3:] == ["  shardlift task approve books", "", QUESTION]
 
 
@@ -163,10 +154,10 @@ def log_of(capsys, *tasks: Task, verbose: bool = False) -> list[str]:
 def test_a_log_has_each_event_once_and_does_not_replay_what_was_done_before(capsys) -> None:
     tasks = a_task(done=STEPS), a_task(done=STEPS + 7), a_task(done=STEPS + 7), a_task(TaskStatus.SUCCESS, 2 * STEPS)
     assert log_of(capsys, *tasks) == [
-        "the work is at 1 of 2 nodes, task t1 (times in UTC)",
-        "books-ess-esn-2-1: moves 7 copies to other nodes",
+        "the task is at 1 of 2 nodes, task t1 (times in UTC)",
+        "books-ess-esn-2-1: relocating 7 copies to other nodes",
         "books-ess-esn-2-1: stopped",
-        "books-ess-esn-2-1: back after 5 min",
+        "books-ess-esn-2-1: rejoined after 5 min",
         "books-ess-esn-2-1: done, 2 of 2",
     ]
     steps = [line for line in log_of(capsys, *tasks, verbose=True) if "done in" in line]
@@ -185,13 +176,25 @@ def test_a_log_says_why_nothing_moves(capsys) -> None:
         {"aborting": True},
     )
     assert log_of(capsys, *(replace(task, **one) for one in states), with_progress(task, STEPS, APPROVAL))[1:] == [
-        "waits for its maintenance window",
-        "goes on",
-        "pauses before the next node",
-        "waits for an operator to resume it: shardlift task resume t1",
-        "ends at the next safe point, because somebody has aborted it",
-        "waits for approval: shardlift task approve t1",
+        "waiting for its maintenance window",
+        "continuing",
+        "pausing before the next node",
+        "waiting for an operator to resume it: shardlift task resume t1",
+        "aborting at the next safe point",
+        "waiting for approval: shardlift task approve t1",
     ]
+
+
+def test_a_log_offers_to_approve_or_reject_a_canary(capsys) -> None:
+    task = a_task(done=STEPS)
+    waits = Wait(WaitKind.APPROVAL, "approval", {"task_id": "t1"}).as_progress()
+    seen = Followed(document(with_progress(task, STEPS, waits)))
+    seen.update(seen.task | {"waits": seen.task["waits"] | {"actions": ["approve", "reject", "abort"]}})
+    log = TaskLog(seen, verbose=False)
+    log.begin()
+    log.show()
+    offered = [line.partition(": ")[2] for line in logged(capsys.readouterr().err)[-2:]]
+    assert offered == ["shardlift task approve t1", "shardlift task reject t1"]
 
 
 def test_what_a_task_says_stays_text(capsys) -> None:
@@ -202,7 +205,7 @@ def test_what_a_task_says_stays_text(capsys) -> None:
 
 def test_the_end_needs_no_summary_which_an_older_server_lacks() -> None:
     ended, sheet = Followed(document(a_task(TaskStatus.FAILED, done=10))), Sheet(Console(file=io.StringIO()))
-    assert verdict(ended) == ("trouble", "The task has ended as FAILED, after 0 of 2 nodes.")
+    assert verdict(ended) == ("trouble", "The task ended as FAILED, after 0 of 2 nodes.")
     after_verdict(sheet, ended, "retry it", "abort it")
     assert {"  note  it did not start", "  retry it", "  abort it"} <= set(map(str, sheet.lines))
     assert "  · books-ess-esn-2-1" in drawn(TaskView(Followed(document(a_task(done=3)))))
@@ -220,10 +223,13 @@ def test_the_end_is_the_result_or_the_cause_with_the_next_command(books, monkeyp
     assert books("fault", "add", "books", "step", "--order", "1", "--message", "the disk is on fire")[0] == 0
     code, lines = end_of("upgrade", "books", "--to", "3.4.0")
     assert (code, lines[0][:2], "disk is on fire" in " ".join(map(str.strip, lines))) == (1, "✗ ", True)
-    assert lines[-3:] == ["  shardlift task retry books --watch", "Or end the task:", "  shardlift task abort books"]
-    code, (line,) = end_of("task", "retry", "books")
+    assert lines[-3:] == ["  shardlift task retry books --watch", "Or abort the task:", "  shardlift task abort books"]
+    code, lines = end_of("task", "retry", "books")
+    line = " ".join(map(str.strip, lines))
     assert code == 0
-    assert re.fullmatch(r"✓ books runs OpenSearch 3.4.0: 3 nodes in [^,]+, (green, )?all settings restored\.", line)
+    assert re.fullmatch(
+        r"✓ books was upgraded to OpenSearch 3.4.0: 3 nodes in [^,]+, (green, )?all settings restored\.", line
+    )
 
 
 def test_the_warnings_of_a_command_are_sentences(capsys) -> None:
@@ -271,4 +277,4 @@ def test_watching_a_path_again_goes_on_once_its_obstacle_is_gone(shardlift) -> N
     assert shardlift("route", "resume", "maps")[0] == 0
     code, _, err = shardlift("route", "watch", "maps")
     assert (code, sum(line.endswith(": stopped") for line in logged(err))) == (0, 3), err
-    assert logged(err)[-1].startswith("hop 2 of 2: maps runs OpenSearch 3.4.0: 3 nodes in ")
+    assert logged(err)[-1].startswith("hop 2 of 2: maps was upgraded to OpenSearch 3.4.0: 3 nodes in ")

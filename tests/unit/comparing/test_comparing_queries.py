@@ -119,5 +119,7 @@ def test_an_index_of_unknown_size_is_not_restored() -> None:
 def test_a_sandbox_keeps_the_disk_of_the_node_below_its_low_watermark() -> None:
     room = Room(memory_bytes=2 * GIB, free_bytes=20 * GIB, disk_bytes=100 * GIB)
     assert choice.lack_of(room, ClusterSettings()) == ""
-    assert "256.0 MiB more, to stay below the low" in choice.lack_of(replace(room, beside_data=True), ClusterSettings())
+    assert "256.0 MiB more, to stay below the node's low" in choice.lack_of(
+        replace(room, beside_data=True), ClusterSettings()
+    )
     assert "needs 1.5 GiB" in choice.lack_of(replace(room, memory_bytes=GIB), ClusterSettings())

@@ -71,7 +71,7 @@ def test_encoding_and_compression_do_not_matter(tmp_path: Path, encoding: str, p
 
 @pytest.mark.parametrize(
     ("content", "problem"),
-    [(gzip.compress(b"GET _count")[:-9], "damaged gzip"), (b"GET _count\n" * 70_000, "more than 700")],
+    [(gzip.compress(b"GET _count")[:-9], "corrupt gzip"), (b"GET _count\n" * 70_000, "more than 700")],
     ids=["damaged", "large"],
 )
 def test_a_file_is_never_used_in_part(tmp_path: Path, content: bytes, problem: str) -> None:

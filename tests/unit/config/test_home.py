@@ -171,7 +171,7 @@ def test_the_log_of_an_unexpected_error_follows_no_link(
         monkeypatch.setenv("SHARDLIFT_HOME", str(home))
 
         assert run(["image", "list"], Session(Raises(ZeroDivisionError))) == 1
-        named = capsys.readouterr().err.partition("details are in ")[2].splitlines()[0]
+        named = capsys.readouterr().err.partition("; see ")[2].partition(" for details")[0]
         assert "a bug" in Path(named).read_text()
         assert mode(Path(named)) == 0o600
     assert victim.read_text() == "precious"
@@ -281,10 +281,10 @@ def _credentials(home: Path) -> None:
     ("damage", "words"),
     [
         (_newer, "a newer version"),
-        (_garbage, "damaged"),
-        (_torn, "damaged"),
+        (_garbage, "corrupt"),
+        (_torn, "corrupt"),
         (_folder, "shardlift.db"),
-        (_file, "is not a folder"),
+        (_file, "is not a directory"),
         (_short_key, "master.key"),
         (_credentials, "credentials.toml"),
     ],

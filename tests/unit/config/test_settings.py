@@ -28,7 +28,7 @@ def test_the_old_name_of_a_setting_works_and_one_line_names_the_new_one(
     monkeypatch.setenv(f"SHARDLIFT_{old}", "77")
     assert getattr(load_settings(), new.lower()) == 77
     assert getattr(load_settings(), new.lower()) == 77
-    warning = f"warning: the setting SHARDLIFT_{old} is now called SHARDLIFT_{new}; please rename it\n"
+    warning = f"warning: the setting SHARDLIFT_{old} has been renamed to SHARDLIFT_{new}; please update it\n"
     assert capsys.readouterr() == ("", warning)
 
     monkeypatch.setenv(f"SHARDLIFT_{new}", "66")
@@ -64,10 +64,10 @@ def test_settings_are_read_as_people_write_them(
 @pytest.mark.parametrize(
     ("name", "typed", "problem"),
     [
-        ("BOOT_TIMEOUT_S", "15x", "BOOT_TIMEOUT_S is not valid: '15x' is not a time span; write it as 90s, 15m"),
-        ("TASK_DAYS", "12h", "TASK_DAYS is not valid: '12h' is not a whole number of days"),
-        ("HEAP_MIB", "big", "HEAP_MIB is not valid: 'big' is not a size"),
-        ("OIDC_ISSUER", "https://id.example.com", "OIDC_CLIENT_SECRET_FILE is not valid: nobody could sign in"),
+        ("BOOT_TIMEOUT_S", "15x", "BOOT_TIMEOUT_S: '15x' is not a duration; write it as 90s, 15m"),
+        ("TASK_DAYS", "12h", "TASK_DAYS: '12h' is not a whole number of days"),
+        ("HEAP_MIB", "big", "HEAP_MIB: 'big' is not a size"),
+        ("OIDC_ISSUER", "https://id.example.com", "OIDC_CLIENT_SECRET_FILE: sign-in through"),
     ],
 )
 def test_the_error_names_the_setting_and_says_what_to_write(
@@ -85,7 +85,7 @@ def test_a_relative_home_works_with_a_warning(
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("SHARDLIFT_HOME", "lift")
     assert load_settings().home == tmp_path / "lift"
-    assert f"this one is {tmp_path}/lift" in capsys.readouterr().err
+    assert f"using {tmp_path}/lift" in capsys.readouterr().err
 
 
 def test_one_warning_names_the_setting_that_a_misspelled_variable_means(
@@ -99,9 +99,9 @@ def test_one_warning_names_the_setting_that_a_misspelled_variable_means(
     monkeypatch.setenv("SHARDLIFT_PROT", "8451")
     monkeypatch.setenv("SHARDLIFT_CLUSTER_PASSWORD", "hidden-horse")
     assert load_settings().cluster_lease_s == load_settings().cluster_lease_s == 7
-    assert [line for line in capsys.readouterr().err.splitlines() if "no setting" in line] == [
-        "warning: there is no setting SHARDLIFT_HOTS; did you mean SHARDLIFT_HOST?",
-        "warning: there is no setting SHARDLIFT_PROT; did you mean SHARDLIFT_PORT?",
+    assert [line for line in capsys.readouterr().err.splitlines() if "unknown setting" in line] == [
+        "warning: unknown setting SHARDLIFT_HOTS; did you mean SHARDLIFT_HOST?",
+        "warning: unknown setting SHARDLIFT_PROT; did you mean SHARDLIFT_PORT?",
     ]
 
 
@@ -115,7 +115,7 @@ def test_a_line_with_export_causes_a_warning_without_its_value(
     monkeypatch.setenv("SHARDLIFT_HOME", str(tmp_path))
     assert load_settings().port == 8450
     assert capsys.readouterr().err == (
-        f"warning: systemd and Shardlift ignore the line of SHARDLIFT_PORT in {file}; remove its word export\n"
+        f"warning: systemd and Shardlift ignore SHARDLIFT_PORT in {file}; remove the word export from that line\n"
     )
     file.write_bytes(b"SHARDLIFT_SITE=K\xf6ln\n")
     with pytest.raises(UsageError, match="line 1 is not UTF-8"):
@@ -127,7 +127,7 @@ def test_a_command_warns_before_it_asks_a_server(
 ) -> None:
     monkeypatch.setenv("SHARDLIFT_HOM", "/srv/lift")
     Session().client()
-    assert "there is no setting SHARDLIFT_HOM; did you mean SHARDLIFT_HOME?" in capsys.readouterr().err
+    assert "unknown setting SHARDLIFT_HOM; did you mean SHARDLIFT_HOME?" in capsys.readouterr().err
 
 
 def test_no_variable_of_our_own_programs_counts_as_misspelled(capsys: pytest.CaptureFixture[str]) -> None:

@@ -38,7 +38,7 @@ async def test_an_upgrade_is_signed_and_has_the_type_that_offers_the_image():
     async with client(answer) as css:
         assert await css.upgrade("c1", "wanted") == "cross-engine"
         request = seen[-1]
-        with pytest.raises(CssError, match="no upgrade type offers image unknown to cluster c1"):
+        with pytest.raises(CssError, match="no upgrade type offers image unknown for cluster c1"):
             await css.upgrade("c1", "unknown")
     assert request.url.path == "/v1.0/p1/clusters/c1/inst-type/all/image/upgrade"
     assert json.loads(request.content)["target_image_id"] == "wanted"
@@ -53,7 +53,7 @@ async def test_an_upgrade_is_signed_and_has_the_type_that_offers_the_image():
     [
         (httpx.Response(409, json={"externalMessage": "CSS.0011 : busy"}), "409 CSS.0011 : busy"),
         (httpx.Response(502, text="<html>"), "not JSON"),
-        (httpx.ConnectError("refused"), "no answer"),
+        (httpx.ConnectError("refused"), "no response"),
     ],
 )
 async def test_an_error_of_the_api_is_raised(response, words):
@@ -75,7 +75,7 @@ async def test_following_reports_each_change_once_and_ends_with_the_task_or_in_t
     said: list[str] = []
     async with client(lambda _: next(answers)) as css:
         assert await css.follow("c1", said.append, timeout_s=60) == "SUCCESS"
-    assert re.fullmatch(r"n-1 is done after .* s: 1 of 1 nodes", said.pop())
+    assert re.fullmatch(r"n-1 finished after .* s: 1 of 1 nodes", said.pop())
     assert said == ["n-1: s0 ...", "n-1: s1 ..."]
     async with client(lambda _: detail()) as css:
         with pytest.raises(CssError, match="still RUNNING"):

@@ -50,9 +50,9 @@ def test_a_good_run_has_no_problem():
 @pytest.mark.parametrize(
     ("changes", "words"),
     [
-        ({"status": "FAILED"}, "the task ended FAILED"),
+        ({"status": "FAILED"}, "the task ended as FAILED"),
         ({"versions": {"n-1": "3.4.0", "n-2": "2.19.4"}}, "these nodes do not run 3.4.0"),
-        ({"versions": {"n-1": "3.4.0", "n-2": "no answer"}}, "these nodes do not run 3.4.0"),
+        ({"versions": {"n-1": "3.4.0", "n-2": "no response"}}, "these nodes do not run 3.4.0"),
         ({"verified": Verified(5, 4, ("x-3",), 0)}, "lost acknowledged documents: 1"),
         ({"verified": Verified(5, 5, (), 2)}, "duplicate documents: 2"),
         ({"loaded_found": 9}, "only 9 of 10 loaded documents exist"),
@@ -86,5 +86,5 @@ def test_documents_are_dealt_to_the_indices_without_a_rest(documents):
 
 
 def test_the_result_is_one_sentence() -> None:
-    assert report().sentence.endswith(" in 4 min: all 15 documents are there, and no request failed after its retries.")
+    assert report().sentence.endswith(" in 4 min: all 15 documents were found, and no request failed after retries.")
     assert report(loaded_found=9).sentence == "The upgrade has problems: only 9 of 10 loaded documents exist."

@@ -184,7 +184,7 @@ def with_templates(cluster: str) -> Reply:
         (Reply(400, MIGRATED), False, None),
         (Reply(200, {"status": "OK", "message": "OK."}), True, None),
         (Reply(403, FORBIDDEN), None, "No permission to access REST API"),
-        (Reply(400, {"message": "Error processing configuration"}), None, "does not understand the answer"),
+        (Reply(400, {"message": "Error processing configuration"}), None, "unexpected response"),
     ],
 )
 async def test_the_readiness_of_opensearch(answer: Reply, old: bool | None, unread: str | None) -> None:
@@ -361,7 +361,7 @@ async def test_nodes_with_the_same_name_are_an_error() -> None:
     for node in members["nodes"].values():
         node["name"] = "search"
     async with engine_on(overrides={"GET /_cluster/state/master_node,nodes": Reply(200, members)}) as (engine, _fake):
-        with pytest.raises(EngineError, match="several nodes have the name search"):
+        with pytest.raises(EngineError, match="several nodes are named search"):
             await engine.observe()
 
 

@@ -88,9 +88,9 @@ async def test_the_newest_by_time_counts_and_only_its_file_is_read_again() -> No
     [
         (taken("s1", start_time_in_millis=1000, end_time_in_millis=2000), "s1 was taken before books was created"),
         (taken("s1", start_time_in_millis=1000), "s1 was taken before books was created"),
-        (taken("s1", metadata={"shardlift_cluster_uuid": "theirs"}), "s1 was taken of another cluster"),
+        (taken("s1", metadata={"shardlift_cluster_uuid": "theirs"}), "s1 belongs to a different cluster"),
         (taken("s1", state="PARTIAL"), "s1 is PARTIAL"),
-        (taken("s1", state="IN_PROGRESS"), "s1 still runs"),
+        (taken("s1", state="IN_PROGRESS"), "s1 is still running"),
     ],
 )
 async def test_what_is_no_backup(snapshot: dict[str, Any], why: str) -> None:
@@ -111,7 +111,7 @@ async def test_a_repository_that_hangs_is_given_up() -> None:
     async with engine_with(slow=Repository([], reply=HANG)) as (engine, _):
         engine.repository_s = 0.05
         seen = await engine.observe(backups=True)
-    assert (seen.snapshotted, "has read nothing" in seen.repositories[0].problem) == (frozenset(), True)
+    assert (seen.snapshotted, "read nothing" in seen.repositories[0].problem) == (frozenset(), True)
 
 
 async def test_a_snapshot_that_has_lost_its_files_is_no_backup_any_more() -> None:

@@ -88,7 +88,7 @@ async def test_a_refusal_is_final_and_has_the_engines_reason() -> None:
     assert error.status == 400
     assert (
         error.message
-        == "PUT /_cluster/settings: n1 answered 400: illegal_argument_exception: setting [x], not recognized"
+        == "PUT /_cluster/settings: n1 returned 400: illegal_argument_exception: setting [x], not recognized"
     )
     assert second.asked == []
 
@@ -104,7 +104,7 @@ async def test_after_the_time_limit_the_error_has_the_answer_of_each_node() -> N
     async with listening(FakeNode(always(NO_MASTER)), FakeNode(always(RESET))) as endpoints:
         error = await failure({**endpoints, "n3": await unused_url()}, timeout_s=0.5)
     assert error.status == 503
-    assert "n1 answered 503: master_not_discovered_exception" in error.message
+    assert "n1 returned 503: master_not_discovered_exception" in error.message
     assert "n2 dropped the connection" in error.message
     assert "n3 refused the connection" in error.message
 
@@ -121,7 +121,7 @@ async def test_a_cluster_without_running_nodes_fails_at_once() -> None:
 async def test_the_error_for_a_silent_node_has_its_share_of_the_time() -> None:
     async with listening(FakeNode(always(HANG))) as endpoints:
         error = await failure(endpoints, timeout_s=0.2)
-    assert "n1 did not answer within 0." in error.message
+    assert "n1 did not respond within 0." in error.message
 
 
 async def test_a_long_poll_asks_a_living_node_first_and_says_how_long_it_waits() -> None:
@@ -189,7 +189,7 @@ async def test_the_error_for_an_unknown_answer_names_the_call() -> None:
         listening(FakeNode(always(Reply(200, {"status": "mauve"})))) as endpoints,
         RestEngine(Transport(endpoints, request_timeout_s=10)) as engine,
     ):
-        with pytest.raises(EngineError, match="GET /_cluster/health: Shardlift does not understand the answer"):
+        with pytest.raises(EngineError, match="GET /_cluster/health: unexpected response"):
             await engine.health()
 
 
@@ -200,7 +200,7 @@ async def test_no_elected_master_is_none_rather_than_an_error() -> None:
 
 
 def test_a_cluster_without_nodes_cannot_be_asked() -> None:
-    with pytest.raises(EngineError, match="knows no node"):
+    with pytest.raises(EngineError, match="has no address for any node"):
         RestEngine(Transport({}, request_timeout_s=10))
 
 
@@ -214,7 +214,7 @@ async def test_an_answer_without_an_end_fills_no_memory(monkeypatch: pytest.Monk
     monkeypatch.setattr(transport, "_ANSWER_MAX", 1 << 20)
     node = FakeNode(always(Reply(raw=b'"' + b"x" * (2 << 20) + b'"')))
     async with listening(node) as endpoints:
-        assert "sent an answer of more than 1 MiB" in (await failure(endpoints)).message
+        assert "sent a response larger than 1 MiB" in (await failure(endpoints)).message
     assert len(node.asked) == 1, "the next answer would be as large"
 
 
@@ -243,10 +243,10 @@ async def test_a_redirect_is_named_and_not_followed(status: int) -> None:
     proxy = FakeNode(lambda _asked: Reply(status, raw=b"", location=f"{elsewhere.url}/login?state=secret"))
     async with listening(proxy, elsewhere):
         error = await failure({"n1": proxy.url}, PUT)
-        with pytest.raises(UsageError, match=f"redirects to {elsewhere.url}/login$"):
+        with pytest.raises(UsageError, match=f"with a redirect to {elsewhere.url}/login$"):
             await enter(Access((proxy.url,)))
-    assert error.message == f"PUT /_cluster/settings: n1 answered {status}, and redirects to {elsewhere.url}/login"
-    assert "follows no redirect" in (error.remedy or "")
+    assert error.message == f"PUT /_cluster/settings: n1 returned {status}, with a redirect to {elsewhere.url}/login"
+    assert "does not follow redirects" in (error.remedy or "")
     assert elsewhere.asked == []
 
 
@@ -271,7 +271,9 @@ async def test_a_refused_certificate_is_named(tmp_path: Path, days: int, ours: b
     served.load_cert_chain(tmp_path / "node.pem", tmp_path / "node.key")
     async with listening(FakeNode(always(OK)), tls=served) as endpoints:
         client = Transport(endpoints, request_timeout_s=5, tls=trusting(authority.file) if ours else default_context())
-        with pytest.raises(EngineError, match=f"n1 has a certificate that Shardlift refuses \\(.*{says}") as refused:
+        with pytest.raises(
+            EngineError, match=rf"n1 has a certificate that Shardlift does not trust \(.*{says}"
+        ) as refused:
             await client.ask(GET)
         await client.close()
     assert "adopt the cluster again" in (refused.value.remedy or "")

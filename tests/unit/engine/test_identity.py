@@ -44,7 +44,7 @@ async def test_the_known_cluster_counts_and_not_the_majority() -> None:
 
 async def test_without_any_node_of_the_cluster_nobody_is_asked() -> None:
     async with cluster("theirs", known="ours") as (transport, nodes):
-        with pytest.raises(EngineError, match="answers, but belongs to another cluster"):
+        with pytest.raises(EngineError, match="is responding, but belongs to a different cluster"):
             await transport.ask(SET)
         assert nodes[0].asked == []
 

@@ -58,7 +58,7 @@ def test_a_secret_is_the_same_in_every_encoding(saved: bytes) -> None:
         (codecs.BOM_UTF8, "pw.txt is empty"),
         (b"geheim\nfor production\n", "pw.txt has 2 lines"),
         ("geheim-ü".encode("latin-1"), "line 1 is not UTF-8"),
-        (codecs.BOM_UTF8 + b"geheim\xfc", "the rest is something else"),
+        (codecs.BOM_UTF8 + b"geheim\xfc", "the rest is in a different encoding"),
     ],
 )
 def test_a_file_that_is_no_secret_is_named_and_not_shown(saved: bytes, words: str) -> None:
@@ -126,14 +126,14 @@ def test_deep_json_is_no_key(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("user", ["ops:s3cret", ":s3cret"])
 def test_a_password_behind_the_user_is_refused_and_not_shown(user: str) -> None:
-    with pytest.raises(UsageError, match="--user has a password") as error:
+    with pytest.raises(UsageError, match="--user contains a password") as error:
         _login(user=user)
     assert "s3cret" not in str(error.value.as_dict())
 
 
 @pytest.mark.parametrize("ssh", ["ops:s3cret@", "ops:s3cret", "ops:s3cret@node-1"])
 def test_a_password_behind_the_user_of_ssh_is_refused_and_not_shown(ssh: str) -> None:
-    with pytest.raises(UsageError, match="--ssh has a password") as error:
+    with pytest.raises(UsageError, match="--ssh contains a password") as error:
         ssh_login(ssh, None)
     assert "s3cret" not in str(error.value.as_dict())
 
@@ -142,7 +142,7 @@ def test_quotes_around_a_password_are_named(tmp_path: Path, capsys: pytest.Captu
     (tmp_path / "pw").write_text('"geheim"\n')
     sent = _login(user="elastic", password_file=str(tmp_path / "pw"))
     assert base64.b64decode(sent.removeprefix("Basic ")) == b'elastic:"geheim"'
-    assert "begins and ends with" in capsys.readouterr().err
+    assert "starts and ends with" in capsys.readouterr().err
 
 
 @pytest.fixture
@@ -190,7 +190,7 @@ def test_other_formats_are_named_with_the_command_that_converts_them(authority: 
     bag = pkcs12.serialize_key_and_certificates(b"x", key, certificate, None, NoEncryption())  # type: ignore[arg-type]
     with pytest.raises(ValueError, match=r"openssl pkcs12 -in client\.p12 -nodes"):
         pem_of(bag, "client.p12")
-    with pytest.raises(ValueError, match="no line -----BEGIN"):
+    with pytest.raises(ValueError, match="no -----BEGIN"):
         pem_of(b"hello")
     alone = Access(("https://node:9200",), client_pem=files.cert.read_text())
     with pytest.raises(UsageError, match="the file has no private key"):

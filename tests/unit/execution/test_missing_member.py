@@ -35,10 +35,11 @@ async def reason(stray: str = "", **members: str) -> str | None:
 async def test_a_node_with_a_new_name_is_recognized_by_its_address() -> None:
     address = f"{LOST.address}:{LOST.transport_port}"
     assert await reason(host7=address) == (
-        f"host7 has joined from the address of {LOST.name}: set node.name to {LOST.name} there, and restart it"
+        f"a node named host7 joined from the address of {LOST.name}: set node.name to {LOST.name} on that "
+        "host, and restart it"
     )
     assert await reason(host7="10.9.9.9:9300", **{NODES[1].name: address}) is None, "these are other nodes"
 
 
 async def test_a_node_of_another_cluster_is_named() -> None:
-    assert f"{LOST.name} answers, but belongs to another cluster" in str(await reason(LOST.name))
+    assert f"{LOST.name} is responding, but belongs to a different cluster" in str(await reason(LOST.name))

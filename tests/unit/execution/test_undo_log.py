@@ -34,7 +34,9 @@ async def test_a_value_changes_and_returns_in_the_layer_that_is_in_force(lab: La
 async def test_the_value_of_someone_else_stays_and_is_reported(lab: Lab, log: UndoLog) -> None:
     await log.set_value(REBALANCE, "none")
     lab.world.persistent[REBALANCE] = "primaries"
-    assert await log.restore() == (f"another client changed {REBALANCE} from 'none' to 'primaries'; it stays so",)
+    assert await log.restore() == (
+        f"another client changed {REBALANCE} from 'none' to 'primaries', so Shardlift left it unchanged",
+    )
     assert lab.world.persistent == {REBALANCE: "primaries"}
 
 
@@ -141,7 +143,7 @@ async def test_a_setting_counts_as_restored_only_when_the_cluster_says_so(
     with monkeypatch.context() as deaf:
         deaf.setattr(log._engine, "put_setting", accepts_only)
         for key in (EXCLUDE_NAME, REBALANCE):
-            with pytest.raises(EngineError, match="the cluster keeps"):
+            with pytest.raises(EngineError, match="although the cluster accepted"):
                 await log.restore(key=key)
     await log.restore()
     assert not lab.world.persistent

@@ -48,7 +48,7 @@ async def test_the_engine_confirms_the_block() -> None:
 @pytest.mark.parametrize("version", ["8.19.0", "7.8.1"])
 async def test_an_unconfirmed_block_is_an_error(version: str) -> None:
     """The engine answers 200, although a shard did not confirm that its writes have ended."""
-    with pytest.raises(EngineError, match="did not confirm the write block of books"):
+    with pytest.raises(EngineError, match="did not confirm the write block on books"):
         await blocked(version, {"acknowledged": False, "indices": [{"name": "books", "blocked": False}]})
 
 

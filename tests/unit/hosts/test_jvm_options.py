@@ -148,7 +148,7 @@ def test_only_options_that_the_new_java_refuses_stay_out(
     """Trap 16."""
     change = jvm(f"{OLD}{option}\n", old, java=java)
     assert (option in lines(change)) != refused
-    assert change.notes == ((f"Shardlift leaves out {option}, because Java {java} refuses it",) if refused else ())
+    assert change.notes == ((f"Shardlift omits {option}, which Java {java} rejects",) if refused else ())
 
 
 def test_without_the_refused_collector_the_new_default_comes_back() -> None:

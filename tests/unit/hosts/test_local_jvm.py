@@ -41,7 +41,7 @@ def test_without_a_suitable_java_the_error_lists_what_it_needs_and_found() -> No
     found = [jvm(8, "JAVA_HOME")]
     with pytest.raises(DriverError) as caught:
         choose(Needs(11, 21), found)
-    assert "opensearch:2.19.4 needs Java 11 to 21" in caught.value.message
+    assert "opensearch:2.19.4 requires Java 11 to 21" in caught.value.message
     assert "Java 8.0.1 at /JAVA_HOME/8" in caught.value.message
     assert "SHARDLIFT_JAVA_HOMES" in str(caught.value.remedy)
     install = f"{sys.executable} -m pip install" if find_spec("pip") else f"uv pip install --python {sys.executable}"
@@ -59,8 +59,8 @@ def test_a_java_needs_the_module_of_the_engine(tmp_path: Path) -> None:
     needs = Needs(17, 21, java_module="jdk.jlink")
     assert choose(needs, [small, whole]) == whole
     reason = str(java_for(needs, [small]))
-    assert "needs Java 17 to 21 with the module jdk.jlink; found: Java 21.0.1" in reason
-    assert "a whole JDK has it" in reason
+    assert "requires Java 17 to 21 with the module jdk.jlink; found: Java 21.0.1" in reason
+    assert "a full JDK includes it" in reason
     assert java_for(Needs(17, 21), [small]) is None
 
 

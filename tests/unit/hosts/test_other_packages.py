@@ -30,7 +30,7 @@ async def test_no_rehearsal_fetches_the_vendors_package(tmp_path: Path) -> None:
 
 async def test_no_spare_host_gets_the_vendors_package(tmp_path: Path) -> None:
     _, hosts = remote(tmp_path, installed=[WAZUH.installed])
-    with pytest.raises(DriverError, match="comes from the package wazuh-indexer"):
+    with pytest.raises(DriverError, match="is installed from the package wazuh-indexer"):
         await hosts.survey(NODE, "h4")
 
 
@@ -48,7 +48,7 @@ def test_only_a_package_of_the_vendor_gives_way_to_its_usual_one(package: str, h
     host = replace(WAZUH, installed=installed, home=home, extra_plugins=plugins)
     (finding,) = check_plan(rule_input(hosts={NAMES[0]: host}))
     assert (finding.rule, str(finding.severity)) == ("hosts_ready", "block")
-    assert ("install the package opensearch" in finding.remedy) == replaced
+    assert ("from the package opensearch" in finding.remedy) == replaced
 
 
 def test_the_variable_with_the_password_is_that_of_the_engine() -> None:

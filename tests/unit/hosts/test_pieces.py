@@ -51,5 +51,5 @@ def test_owners_modes_and_links_stay_and_no_program_gains_rights(tmp_path: Path)
 
 @pytest.mark.parametrize("name", ["/etc/cron.d/x", "../x", "./a/../../x", "./link/x", "link/deep/x", "./link"])
 def test_nothing_lands_outside_the_folder(tmp_path: Path, name: str) -> None:
-    with pytest.raises(DriverError, match="which no folder can have"):
+    with pytest.raises(DriverError, match="invalid path"):
         cleaned(tmp_path, entry("./link", tarfile.SYMTYPE, to="/etc"), entry(name))

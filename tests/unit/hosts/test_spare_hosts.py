@@ -86,13 +86,17 @@ DATA, REPO = Place("data", "/data/search", "/data", "xfs", True), Place("repo", 
     [
         (replace(DATA, mount="/"), PathSeen("missing", "/"), None),
         (DATA, PathSeen("adoptable", "/data/search", "/data/search"), None),
-        (DATA, PathSeen("missing", "/"), "warn: the data folder /data/search will be on the system disk of h4"),
+        (DATA, PathSeen("missing", "/"), "warn: the data directory /data/search will be on the system disk of h4"),
         (DATA, PathSeen("closed", "/data"), "block: the user search cannot enter /data"),
         (DATA, PathSeen("locked", "/data"), "block: the user search cannot write to /data/search"),
-        (DATA, PathSeen("writable", "/data/search", filled=True), "block: the data folder /data/search is not empty"),
+        (
+            DATA,
+            PathSeen("writable", "/data/search", filled=True),
+            "block: the data directory /data/search is not empty",
+        ),
         (REPO, PathSeen("writable", "/mnt/b", "/mnt/b", filled=True), None),
-        (REPO, PathSeen("missing", "/mnt"), "block: the snapshot folder /mnt/b does not exist on h4"),
-        (REPO, PathSeen("adoptable", "/mnt/b"), "block: the snapshot folder /mnt/b is on the system disk on h4"),
+        (REPO, PathSeen("missing", "/mnt"), "block: the snapshot directory /mnt/b does not exist on h4"),
+        (REPO, PathSeen("adoptable", "/mnt/b"), "block: the snapshot directory /mnt/b is on the system disk on h4"),
         (REPO, PathSeen("adoptable", "/mnt/b", "/mnt/b"), "block: the user search cannot write to /mnt/b"),
         (replace(REPO, writable=False), PathSeen("readonly", "/mnt/b", "/mnt/b"), None),
     ],
@@ -106,11 +110,11 @@ async def test_what_does_not_move_is_named(tmp_path: Path) -> None:
     old = replace(OLD, needs=("/opt/java",), stays=("/a.key",), map_count=10**6, mentions=("/etc/default/opensearch",))
     new = SpareSeen("", paths={"/opt/java": PathSeen("missing", "/opt")}, lacks=(("user", "search"), ("group", "ops")))
     assert await found(hosts_with(tmp_path, PLAIN, footprint=old, survey=new)[1]) == [
-        "warn: n1 uses /opt/java, which h4 lacks",
-        "warn: /a.key of n1 will stay behind",
-        "warn: h4 lacks the group ops, so root gets their files",
+        "warn: n1 uses /opt/java, which is missing on h4",
+        "warn: /a.key of n1 will not be copied",
+        "warn: h4 does not have the group ops, so their files will be owned by root",
         "warn: n1 has a higher vm.max_map_count than it will have on h4",
-        "warn: /etc/default/opensearch of n1 will still have the address 10.0.0.1",
+        "warn: /etc/default/opensearch of n1 will still contain the address 10.0.0.1",
     ]
 
 
@@ -126,9 +130,9 @@ async def test_a_zone_that_is_not_in_the_file_cannot_change(tmp_path: Path) -> N
         (("h1", "10.0.0.1"), ("h4", "10.0.0.4"), None),
         (("h1", None, "h1"), ("h4", None, "h4"), None),
         (("h1", None, "other"), None, None),  # so nobody checks names
-        (("h1", "10.0.0.1"), None, "block: /node.pem is valid for 10.0.0.1, and not for 10.0.0.4"),
-        (("h1", None, "h1"), None, "block: /node.pem is valid for h1, and not for h4"),
-        (("h1", "10.0.0.1", "h1"), ("h4", None, "h4"), "warn: /node.pem is valid for h4, and not for 10.0.0.4"),
+        (("h1", "10.0.0.1"), None, "block: /node.pem is valid for 10.0.0.1, but not for 10.0.0.4"),
+        (("h1", None, "h1"), None, "block: /node.pem is valid for h1, but not for h4"),
+        (("h1", "10.0.0.1", "h1"), ("h4", None, "h4"), "warn: /node.pem is valid for h4, but not for 10.0.0.4"),
         (("h1", "10.0.0.1"), ("new", "10.0.0.4"), "block: the subject CN=new of /node.pem is not in nodes_dn"),
         (("own", "10.0.0.1"), ("new", "10.0.0.4"), None),  # so they know their nodes in another way
     ],
@@ -156,7 +160,7 @@ async def test_an_expired_certificate_blocks(tmp_path: Path) -> None:
 async def test_shardlift_itself_must_accept_it(tmp_path: Path, access: Access, severity: str) -> None:
     old = replace(OLD, certificates={"http.p12": ("/http.p12", issued(Authority(tmp_path), "h1", "10.0.0.1", "h1"))})
     assert await found(hosts_with(tmp_path, ELASTIC, access, footprint=old)[1]) == [
-        f"{severity}: /http.p12 is valid for h1, 10.0.0.1, and not for h4, 10.0.0.4"
+        f"{severity}: /http.p12 is valid for h1, 10.0.0.1, but not for h4, 10.0.0.4"
     ]
 
 
@@ -182,14 +186,14 @@ async def test_the_task_asks_the_copy_what_the_check_cannot_read(tmp_path: Path)
     new = SpareSeen("", certificates={"/http.p12": ""})
     agent, hosts = hosts_with(tmp_path, ELASTIC, footprint=old, survey=new, **packed(b""))
     assert await found(hosts) == [
-        "warn: Shardlift cannot read /http.p12, so it does not know yet whether that certificate fits h4"
+        "warn: Shardlift cannot read /http.p12, so it cannot yet verify that the certificate is valid for h4"
     ]
     agent.answers["rehearse"] = [
         Rehearsal(True, served=((f"10.0.0.4:{NODES[0].http_port}", issued(authority, "h4", address)),))
         for address in ("10.0.0.5", "10.0.0.4")
     ]
     with pytest.raises(
-        DriverError, match=r"n1 cannot move to h4: /http.p12 is valid for .*10.0.0.5, and not for 10.0.0.4"
+        DriverError, match=r"n1 cannot move to h4: /http.p12 is valid for .*10.0.0.5, but not for 10.0.0.4"
     ):
         await hosts.move_in(NODES[0], HOSTS["n1"], key="k", zone=None)
     await hosts.move_in(NODES[0], HOSTS["n1"], key="k", zone=None)

@@ -48,7 +48,7 @@ async def test_nothing_starts_an_engine_again_that_had_ended_before(tmp_path: Pa
 
 async def test_a_unit_that_fails_to_start_is_an_error_with_its_name(tmp_path: Path) -> None:
     _, nodes = remote(tmp_path, process=[STOPPED, STOPPED, FAILED])
-    with pytest.raises(DriverError, match=r"opensearch\.service does not start on .*exit-code"):
+    with pytest.raises(DriverError, match=r"opensearch\.service failed to start on .*exit-code"):
         await nodes.start(NODE)
 
 
@@ -79,11 +79,11 @@ async def test_an_installation_is_followed_to_its_end(tmp_path: Path) -> None:
     agent, nodes = remote(tmp_path, install=[True], installing=[running, running, done])
     assert await nodes.switch(NODE, NEW, key=KEY, fresh_data=False)
     assert ("install", KEY, "opensearch.service", "opensearch", str(NEW.version)) in agent.asked
-    full = Installation(JobState.FAILED, "", "a disk is full: /usr", "free 2 GiB there, then retry", ())
+    full = Installation(JobState.FAILED, "", "a disk is full: /usr", "free 2 GiB there, then try again", ())
     _, nodes = remote(tmp_path, installing=[running, full])
     with pytest.raises(DriverError, match="a disk is full") as caught:
         await nodes.switch(NODE, NEW, key=KEY, fresh_data=False)
-    assert caught.value.remedy == "free 2 GiB there, then retry"
+    assert caught.value.remedy == "free 2 GiB there, then try again"
 
 
 async def test_an_installation_begins_again_after_a_reboot(tmp_path: Path) -> None:

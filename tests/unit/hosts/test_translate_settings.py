@@ -162,18 +162,18 @@ def test_no_setting_that_opensearch_3_has_forgotten_remains(name: str) -> None:
 @pytest.mark.parametrize(
     ("text", "message"),
     [
-        ("a: 1\n\tb: 2\n", "cannot read line 2 of opensearch.yml: there is a tab"),
-        ("a: 1\nb:\t2\n", "cannot read line 2 of opensearch.yml: there is a tab"),
-        ("a: 1\nb: '2'\t# c\n", "cannot read line 2 of opensearch.yml: there is a tab"),
+        ("a: 1\n\tb: 2\n", "cannot read line 2 of opensearch.yml: it contains a tab"),
+        ("a: 1\nb:\t2\n", "cannot read line 2 of opensearch.yml: it contains a tab"),
+        ("a: 1\nb: '2'\t# c\n", "cannot read line 2 of opensearch.yml: it contains a tab"),
         ("a: 1\nb\n", "cannot read line 3 of opensearch.yml"),
         ('a: "\\U99999999"\n', "cannot read opensearch.yml"),
         ("a: 1\n" + "{" * 5000, "line 2 of opensearch.yml has more than 100 brackets"),
         ("- " * 5000, "cannot read opensearch.yml"),
         ("# long\n" * 20_000, "has 140000 characters"),
         ("- a\n", "no settings"),
-        ("? [a]\n: 1\n", "line 1 of opensearch.yml has a name that is no text"),
-        ("a: 1\nb: 1\na: 2\n", "has a twice, in lines 1 and 3"),
-        ("path.data: /a\npath:\n  data: /b\n", "has path.data twice, in lines 1 and 3"),
+        ("? [a]\n: 1\n", "line 1 of opensearch.yml has a key that is not a string"),
+        ("a: 1\nb: 1\na: 2\n", "sets a twice, on lines 1 and 3"),
+        ("path.data: /a\npath:\n  data: /b\n", "sets path.data twice, on lines 1 and 3"),
         ("gateway.expected_nodes: &n 3\na: *n\n", "cannot change gateway.expected_nodes"),
         ("a: &n 1\ngateway.expected_nodes: &n 3\nb: *n\n", "cannot change gateway.expected_nodes"),
         ("gateway: {expected_nodes: 3, recover_after_time: 5m}\n", "cannot change gateway.expected_nodes"),
@@ -191,7 +191,7 @@ def test_a_file_that_shardlift_would_damage_is_an_error_with_a_remedy(text: str,
     [
         ("node.master: ${MASTER}\n", r"cannot translate its value '\$\{MASTER\}'"),
         ("node.master: y\n", "cannot translate its value 'y'"),  # for the engines, this is text
-        ("network.tcp.connect_timeout: 1s\ntransport.tcp.connect_timeout: 2s\n", "has only transport.connect_timeout"),
+        ("network.tcp.connect_timeout: 1s\ntransport.tcp.connect_timeout: 2s\n", "into transport.connect_timeout"),
     ],
 )
 def test_only_a_person_can_decide_between_two_values(text: str, message: str) -> None:
@@ -200,7 +200,7 @@ def test_only_a_person_can_decide_between_two_values(text: str, message: str) ->
 
 
 def test_shardlift_does_not_make_an_opensearch_yml_from_an_elasticsearch_yml() -> None:
-    with pytest.raises(DriverError, match="other settings for TLS"):
+    with pytest.raises(DriverError, match="uses different settings for TLS"):
         translate_settings(b"xpack.security.enabled: true\n", release("elasticsearch 7.10.2"), OS_2)
 
 

@@ -19,7 +19,7 @@ def test_a_download_accepts_the_authority_of_a_company(tmp_path: Path, monkeypat
     archive, authority = make_archive(tmp_path / "opensearch-2.19.4.zip", "2.19.4"), Authority(tmp_path)
     with closing(FileServer(tmp_path, authority.issue())) as server:
         image = replace(make_image(archive, "i", "2.19.4"), path=None, url=f"{server.url}/{archive.name}")
-        with pytest.raises(DriverError, match=r"an authority that this machine does not know.*SHARDLIFT_TLS_CA_FILE"):
+        with pytest.raises(DriverError, match=r"an untrusted CA.*SHARDLIFT_TLS_CA_FILE"):
             ImageStore(tmp_path / "images").pull(image)
         monkeypatch.setenv("SHARDLIFT_TLS_CA_FILE", str(authority.file))
         assert ImageStore(tmp_path / "images").pull(image).read_bytes() == archive.read_bytes()

@@ -31,6 +31,10 @@ description = "ours"
         f"[image]\n{USUAL}".encode(),
         USUAL.replace('"opensearch"', '"OpenSearch"').replace("description", "Description").encode(),
         USUAL.replace(SHA, f"{SHA.upper()}  a.zip").encode(),
+        USUAL.replace(SHA, f"sha256:{SHA}").encode(),
+        USUAL.replace(SHA, f"SHA256 (a.zip) = {SHA}").encode(),
+        USUAL.replace('"3.9.0"', '"v3.9.0"').encode(),
+        f'{USUAL}size_bytes = "900 MiB"'.encode(),
     ],
 )
 def test_a_description_means_the_same_in_each_form(tmp_path: Path, saved: bytes) -> None:
@@ -46,7 +50,7 @@ def test_a_description_means_the_same_in_each_form(tmp_path: Path, saved: bytes)
         pytest.param('"ours"', "[" * 5000, "nested too deeply", id="deep"),
         ('"3.9.0"', "3.9", "a number as `version`"),
         ("description", "display_nme", "unknown field `display_nme`"),
-        ("description", 'id = "acme:1"\ndescription', "'acme:1' cannot name a folder"),
+        ("description", 'id = "acme:1"\ndescription', "'acme:1' is not a valid directory name"),
         ("ours", "K\xf6ln", "line 5 is not UTF-8"),
     ],
 )
@@ -82,7 +86,7 @@ def test_a_damaged_list_stops_no_cluster_and_stays_as_it_is(tmp_path: Path) -> N
     folder.mkdir()
     (folder / "added.toml").write_text("[[image]\n")
     assert Catalogue(folder).find("opensearch:3.4.0")
-    with pytest.raises(DriverError, match="is damaged"):
+    with pytest.raises(DriverError, match="is corrupt"):
         Catalogue(folder).add(make_archive(tmp_path / "opensearch-2.19.4.zip", "2.19.4"))
     assert (folder / "added.toml").read_text() == "[[image]\n"
 

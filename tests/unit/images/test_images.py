@@ -82,7 +82,7 @@ def test_refresh_reports_new_releases_of_a_repository(
 ) -> None:
     monkeypatch.setitem(DEFAULT_REMOTE_REPOS, "central", served.url)
     code, _, err = shardlift("image", "refresh")
-    assert (code, "lists no release of elasticsearch" in err, "check the network" in err) == (1, True, True)
+    assert (code, "lists no elasticsearch releases" in err, "check the network" in err) == (1, True, True)
     for engine, releases in (("elasticsearch", ("6.8.23", "99.0.0-rc1")), ("opensearch", ("2.19.4", "2.19.99"))):
         folder = tmp_path / "org" / engine / "distribution" / "integ-test-zip" / engine
         folder.mkdir(parents=True)
@@ -297,7 +297,7 @@ def test_an_engine_folder_is_complete_readable_and_marked(tmp_path: Path, archiv
     assert not left.exists()
     made = engine.stat().st_ino
     assert store.unpack(image).stat().st_ino == made
-    with pytest.raises(DriverError, match="no unpacked engine"):
+    with pytest.raises(DriverError, match="is not unpacked"):
         store.unpacked("other")
 
 

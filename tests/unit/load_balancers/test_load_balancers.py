@@ -125,10 +125,10 @@ async def test_haproxy_finds_a_server_by_its_name_when_none_has_the_address(fast
 async def test_haproxy_without_the_node_or_the_backend_is_an_error(fast_home: Path) -> None:
     async with haproxy(fast_home) as (fake, load_balancer):
         stranger = replace(NODE, address="10.0.0.9", name="stranger")
-        with pytest.raises(HookError, match=r"has no server 10\.0\.0\.9:9200, nor one named stranger"):
+        with pytest.raises(HookError, match=r"has no server at 10\.0\.0\.9:9200, and none named stranger"):
             await load_balancer.remove(stranger, None)
         fake.servers.clear()
-        with pytest.raises(HookError, match="does not show the servers of nodes: Can't find backend"):
+        with pytest.raises(HookError, match="did not list the servers of nodes: Can't find backend"):
             await load_balancer.pools(NODE)
 
 
@@ -136,7 +136,7 @@ async def test_haproxy_keeps_its_last_server(fast_home: Path) -> None:
     async with haproxy(fast_home) as (fake, load_balancer):
         fake.servers["nodes/s2"][2] = 0
         fake.servers["nodes/s3"][3] = 1
-        with pytest.raises(HookError, match="is the last working server of HAProxy's backend nodes"):
+        with pytest.raises(HookError, match="is the last working server in the HAProxy backend nodes"):
             await load_balancer.remove(NODE, ("nodes",))
         assert fake.servers["nodes/s1"][3] == 0
 
@@ -149,17 +149,17 @@ async def test_the_error_says_if_haproxy_refuses_hangs_or_does_not_run(fast_home
     async with haproxy(fast_home, timeout_s=0.2, silent=True) as (_, load_balancer):
         with pytest.raises(HookError, match=r"within 0\.2 s"):
             await load_balancer.pools(NODE)
-    with pytest.raises(HookError, match="cannot reach"):
+    with pytest.raises(HookError, match="cannot connect to"):
         await Haproxy(str(fast_home / "none.sock"), ("nodes",), 1).pools(NODE)
     with socket.socket() as silent:  # it refuses connections, because it does not listen
         silent.bind(("127.0.0.1", 0))
-        with pytest.raises(HookError, match="cannot reach"):
+        with pytest.raises(HookError, match="cannot connect to"):
             await Haproxy(f"127.0.0.1:{silent.getsockname()[1]}", ("nodes",), 1).pools(NODE)
 
 
 async def test_put_back_fails_if_the_health_check_fails(fast_home: Path) -> None:
     async with haproxy(fast_home, timeout_s=0.3, checks=False) as (_, load_balancer):
-        with pytest.raises(HookError, match=r"sends no clients to .* its health check fails"):
+        with pytest.raises(HookError, match=r"not sending traffic to .* its health check fails"):
             await load_balancer.put_back(NODE, ("nodes",))
 
 
@@ -186,7 +186,7 @@ async def test_http_encodes_placeholders_in_the_url() -> None:
         return httpx.Response(204)
 
     odd = replace(NODE, name="a/b?c#d é")
-    assert await http_hook(answer).remove(odd, None) == "POST https://lb.example:8443/... answered 204"
+    assert await http_hook(answer).remove(odd, None) == "POST https://lb.example:8443/... returned 204"
     assert asked[0].url.raw_path == b"/token-in-path/a%2Fb%3Fc%23d%20%C3%A9?to=remove"
     assert asked[0].headers["X-Auth"] == "s3cret"
     assert b'"action":"remove"' in asked[0].content.replace(b": ", b":")
@@ -195,8 +195,8 @@ async def test_http_encodes_placeholders_in_the_url() -> None:
 @pytest.mark.parametrize(
     ("answer", "message"),
     [
-        (lambda _: httpx.Response(500, text="hush"), "answered 500"),
-        (lambda _: httpx.Response(302, headers={"Location": "https://evil.example"}), "follows no redirects"),
+        (lambda _: httpx.Response(500, text="hush"), "returned 500"),
+        (lambda _: httpx.Response(302, headers={"Location": "https://evil.example"}), "does not follow redirects"),
     ],
 )
 async def test_the_error_of_a_refused_http_call_has_no_secret(answer, message: str) -> None:

@@ -40,12 +40,12 @@ def test_the_urls_of_a_cluster(typed: object, urls: tuple[str, ...]) -> None:
 @pytest.mark.parametrize(
     ("typed", "problem"),
     [
-        ("node-1:9200", "'node-1:9200' does not begin with https:// or http://; write it as https://node-1:9200"),
+        ("node-1:9200", "'node-1:9200' does not start with https:// or http://; write it as https://node-1:9200"),
         ("ftp://node", "'ftp://node' is not a URL"),
         ("https://", "is not a URL"),
         ("https://node:92000", "is not a URL"),
         ("https://node:port", "is not a URL"),
-        ("ops:hidden-horse@node", "this URL does not begin with https://"),
+        ("ops:hidden-horse@node", "this URL does not start with https://"),
     ],
 )
 def test_what_is_no_url_of_a_cluster(typed: str, problem: str) -> None:

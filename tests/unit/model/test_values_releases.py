@@ -70,7 +70,7 @@ def test_latest_is_the_newest_release_of_an_engine(tmp_path: Path) -> None:
         on_hosts = host_release(f"{engine}:latest", ())
         assert on_hosts is not None
         assert on_hosts.version == max(releases(engine))
-    with pytest.raises(UsageError, match=r"'latest' can mean elasticsearch:\S+ or opensearch:\S+"):
+    with pytest.raises(UsageError, match=r"'latest' could mean elasticsearch:\S+ or opensearch:\S+"):
         catalogue.find("latest")
 
 

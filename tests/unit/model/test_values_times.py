@@ -103,39 +103,39 @@ def test_a_window_that_can_mean_only_one_thing_is_read(typed: str, read: str) ->
 @pytest.mark.parametrize(
     ("typed", "problem"),
     [
-        ("", "does not say from when until when"),
-        ("mon-fri", "does not say from when until when"),
+        ("", "has no start and end time"),
+        ("mon-fri", "has no start and end time"),
         ("sunday", 'write "sunday all day"'),
-        ("Mon..Fri *-*-* 22:00:00", "does not say from when until when"),
-        ("Mon..Fri 01..04:00", "does not say from when until when"),
-        ("0 22 * * 1-5", "is a line of cron, which names moments"),
-        ("2026-12-28 22:00-04:00", "names a date"),
-        ("mon-fri 22:00 - sat 06:00", "names a day for its end, but not one day"),
-        ("sat 22:00 - sat 04:00", "can end on the next day or in the next week"),
+        ("Mon..Fri *-*-* 22:00:00", "has no start and end time"),
+        ("Mon..Fri 01..04:00", "has no start and end time"),
+        ("0 22 * * 1-5", "is a cron expression, which has no end time"),
+        ("2026-12-28 22:00-04:00", "contains a date"),
+        ("mon-fri 22:00 - sat 06:00", "has an end day, so it needs exactly one start day and one end day"),
+        ("sat 22:00 - sat 04:00", "could end on the next day or in the next week"),
         ("fri midnight-4am", 'write "fri 00:00-04:00" or "sat 00:00-04:00"'),
         ("sunday night 01:00-04:00", 'write "sun 01:00-04:00" or "mon 01:00-04:00"'),
-        ("22:00:30-04:00:00", "has seconds"),
+        ("22:00:30-04:00:00", "includes seconds"),
         ("22:00Z-04:00 berlin", "two time zones, Europe/Berlin and UTC"),
         ("10 for 2h", "write 10:00 or 22:00"),
         ("22:00/P2W", "cannot last P2W"),
         ("di 22-4", "'di' is not a day"),
-        ("sun except sun 22-4", "leaves no day"),
+        ("sun except sun 22-4", "excludes every day"),
         ("10-midnight", "write 22:00-24:00 or 10:00-24:00"),
-        ("9 to 5", "9-5 can be in the morning or in the evening; write 09:00-17:00 or 21:00-05:00"),
-        ("1:00-5:00", "can be in the morning or in the evening"),
-        ("10:00-4:00", "can be in the morning or in the evening"),
-        ("10pm-4", "can be in the morning or in the evening"),
-        ("25:00-26:00", "25:00 is not a time of the day"),
-        ("22:60-23:00", "22:60 is not a time of the day"),
-        ("13pm-4am", "13pm is not a time of the day"),
-        ("Mon-Wed-Fri 22:00-04:00", "'mon-wed-fri' can be a list of days or a range; write mon,wed,fri or mon-fri"),
+        ("9 to 5", "9-5 could be in the morning or in the evening; write 09:00-17:00 or 21:00-05:00"),
+        ("1:00-5:00", "could be in the morning or in the evening"),
+        ("10:00-4:00", "could be in the morning or in the evening"),
+        ("10pm-4", "could be in the morning or in the evening"),
+        ("25:00-26:00", "25:00 is not a valid time of day"),
+        ("22:60-23:00", "22:60 is not a valid time of day"),
+        ("13pm-4am", "13pm is not a valid time of day"),
+        ("Mon-Wed-Fri 22:00-04:00", "'mon-wed-fri' could mean a list of days or a range; write mon,wed,fri or mon-fri"),
         ("22:00-04:00 mon - wed - fri", "write mon,wed,fri or mon-fri"),
-        pytest.param(f"a{' ' * 300}b", "has 302 characters, and such a value has at most 256", id="long"),
+        pytest.param(f"a{' ' * 300}b", "has 302 characters, and the limit is 256", id="long"),
         ("fryday 22-4", "'fryday' is not a day"),
-        ("22-4 local", "'local' is no time zone"),
-        ("22-4 CEST", "'CEST' can mean Europe/Berlin or +02:00"),
-        ("22-4 +15", "'+15' is no time zone"),
-        ("22-4 ../etc/passwd", "is no time zone"),
+        ("22-4 local", "'local' is not a time zone"),
+        ("22-4 CEST", "'CEST' could mean Europe/Berlin or +02:00"),
+        ("22-4 +15", "'+15' is not a time zone"),
+        ("22-4 ../etc/passwd", "is not a time zone"),
     ],
 )
 def test_a_window_that_can_mean_several_things_is_refused(typed: str, problem: str) -> None:
@@ -160,9 +160,9 @@ def test_one_text_may_need_several_windows(typed: str, read: list[str]) -> None:
 
 def test_a_window_without_a_zone_names_its_hours_here() -> None:
     monday, berlin = datetime(2026, 1, 5, tzinfo=UTC), ZoneInfo("Europe/Berlin")
-    assert here_words("22-4", monday, berlin) == "daily 22:00-04:00 UTC is Sun 23:00 to Mon 05:00 here"
+    assert here_words("22-4", monday, berlin) == "daily 22:00-04:00 UTC is Sun 23:00 to Mon 05:00 local time"
     assert here_words("fri 22-4", monday, timezone(timedelta(hours=12))) == (
-        "fri 22:00-04:00 UTC is Sat 10:00 to Sat 16:00 here"
+        "fri 22:00-04:00 UTC is Sat 10:00 to Sat 16:00 local time"
     )
     assert here_words("22-4", monday, UTC) is None
     assert here_words("22-4 UTC", monday, berlin) is None, "somebody has chosen UTC"

@@ -36,6 +36,8 @@ def test_a_list_may_have_spaces_and_quotes(typed: object, parts: tuple[str, ...]
     [
         ("In_Place", Strategy.IN_PLACE),
         ("in-place", Strategy.IN_PLACE),
+        ("inplace", Strategy.IN_PLACE),
+        ("in place", Strategy.IN_PLACE),
         (" DRAIN ", Strategy.DRAIN),
         ("OpenSearch", EngineKind.OPENSEARCH),
         ("ESS_Cold", InstanceType.COLD),
@@ -47,7 +49,7 @@ def test_a_choice_may_have_any_spelling(typed: str, choice: Choice) -> None:
     assert type(choice)(typed) is choice
 
 
-@pytest.mark.parametrize("typed", ["", "inplace", "in place", "fast"])
+@pytest.mark.parametrize("typed", ["", "inplac", "fast"])
 def test_another_word_is_no_choice(typed: str) -> None:
     with pytest.raises(ValueError, match="is not a valid Strategy"):
         Strategy(typed)
@@ -74,14 +76,14 @@ def test_node_types_have_the_names_of_css_and_of_both_engines() -> None:
 
 
 def test_a_command_with_an_open_quote_is_refused() -> None:
-    with pytest.raises(UsageError, match="cannot be split"):
+    with pytest.raises(UsageError, match="cannot be parsed"):
         words_of("run 'now", "--host-command")
 
 
 @pytest.mark.parametrize(
     ("saved", "problem"),
     [
-        ('{"encoded":"YTpi",}', "JSON is broken in line 1"),
+        ('{"encoded":"YTpi",}', "invalid JSON on line 1"),
         ('{"encoded": ""}', "is empty"),
         ('{"encoded": "\uff39"}', "characters"),
     ],

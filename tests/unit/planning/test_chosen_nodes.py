@@ -45,7 +45,7 @@ def test_the_nodes_of_a_restart(names: tuple[str, ...], typed: str, chosen: tupl
     [
         (BOOKS, "node", "books-ess-esn-1", "did you mean books-ess-esn-1-1? its nodes are books-ess-esn-1-1, books"),
         (LOGS, "node", "es-1*,ES-2", "has no node 'ES-2'; did you mean es-2?"),
-        (LOGS, "node", "2", "2 can mean es-10, which is at that position, or es-2"),
+        (LOGS, "node", "2", "2 could mean es-10, which is at that position, or es-2"),
         (LOGS, "node", "10", "did you mean es-10?"),
         (LOGS, "node", "data-*", "has no node 'data-*'; its nodes are es-1, es-10, es-2"),
         (LOGS, "node", "es-2*2", "has no node"),
@@ -64,7 +64,7 @@ def test_a_near_name_is_only_suggested(names: tuple[str, ...], by, typed: str, s
     ("by", "typed", "says"),
     [
         ("node", "es-1,ES-2", "has no node 'ES-2', so the restart skips it; did you mean es-2?"),
-        ("node", "id-a,2", "2 can mean es-10, which is at that position, or es-2, so the restart skips it"),
+        ("node", "id-a,2", "2 could mean es-10, which is at that position, or es-2, so the restart skips it"),
         ("node", ",".join([*(f"db-{at}" for at in range(1000)), "es-1"]), "has no node 'db-0'"),
         ("az", "a,B", "is in zone 'B', so the restart skips it; did you mean b?"),
     ],

@@ -103,9 +103,9 @@ async def test_a_cluster_of_another_machine_is_never_touched(
     [
         ((), "the URL is missing"),
         (("--here",), "the URL is missing"),
-        (("http://localhost:9200", "--here", "--ssh", "ops@"), "exclude each other"),
-        (("--compose", "/srv/shop", "--ssh", "ops@"), "needs the Docker host"),
-        (("--compose", "/srv/shop", "--ssh", "ops@-oProxyCommand=x"), "neither a name nor an address"),
+        (("http://localhost:9200", "--here", "--ssh", "ops@"), "cannot be combined"),
+        (("--compose", "/srv/shop", "--ssh", "ops@"), "must include the Docker host"),
+        (("--compose", "/srv/shop", "--ssh", "ops@-oProxyCommand=x"), "not a valid name or address"),
         (("--compose", "/srv/shop\n"), "control characters"),
         (("--compose", "/srv/shop", "--fingerprint", "0" * 64), "not needed with --compose"),
     ],

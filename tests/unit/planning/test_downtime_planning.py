@@ -104,7 +104,7 @@ def test_the_plan_has_one_batch_with_the_masters_last() -> None:
 @pytest.mark.parametrize(
     ("change", "cause"),
     [
-        ({"keep_problems": None}, "only if it works on the hosts itself"),
+        ({"keep_problems": None}, "only save it when it does the work on the hosts itself"),
         ({"keep_problems": {NAMES[0]: "/data has no hard links"}}, "/data has no hard links"),
         ({"cluster": MIXED}, "different images"),
     ],
@@ -128,7 +128,7 @@ def test_a_restart_needs_neither_files_nor_a_snapshot() -> None:
     [
         (600, 400, None, ""),
         (500, 400, WARN, "above a watermark"),
-        (400, 400, WARN, "refuses writes"),
+        (400, 400, WARN, "blocks writes"),
         (90, 400, BLOCK, "high"),
     ],
 )
@@ -195,7 +195,7 @@ def test_only_a_restart_may_come_before_finalize(kind: TaskKind) -> None:
 def test_a_small_cluster_is_refused_and_learns_of_the_option_once(asked: RuleInput) -> None:
     plan, _, findings = plan_and_forecast(asked)
     (offer,) = (one for one in findings if "--downtime" in one.remedy)
-    assert (plan, offer.severity, offer.remedy.endswith("1 to 4 minutes (a guess)")) == (None, BLOCK, True)
+    assert (plan, offer.severity, offer.remedy.endswith("1 to 4 minutes (estimated)")) == (None, BLOCK, True)
 
 
 def stages(asked: RuleInput) -> list[str]:
@@ -209,13 +209,13 @@ def test_a_check_promises_only_the_ways_back_that_exist() -> None:
     no_package = dict.fromkeys(NAMES[1:2], replace(HOST, offered=(str(NEW.version),)))
     halfway = replace(CLUSTER, nodes=(*MIXED.nodes, CLUSTER.nodes[2]))
     assert stages(rule_input()) == stages(replace(canary, cluster=halfway)) == ["No snapshot"]
-    assert stages(canary) == ["Reject the canary, while it waits", "No snapshot"]
+    assert stages(canary) == ["Reject the canary before approving it", "No snapshot"]
     assert stages(replace(canary, strategy=Strategy.SURGE)) == ["No snapshot"]
-    assert stages(replace(canary, hosts=no_package)) == ["None for the canary", "No snapshot"]
-    assert stages(with_downtime(snapshotted=None)) == ["Rollback, until you finalize", "Unknown"]
+    assert stages(replace(canary, hosts=no_package)) == ["Not available for the canary", "No snapshot"]
+    assert stages(with_downtime(snapshotted=None)) == ["Available until you finalize", "Unknown"]
     assert stages(with_downtime(keep_problems=None, snapshotted=SAVED)) == [
-        "No rollback",
-        "Each index is in a snapshot",
+        "Not available",
+        "Every index is in a snapshot",
     ]
 
 
@@ -224,11 +224,11 @@ def test_by_hand_all_nodes_stop_before_any_starts() -> None:
     words = downtime_instruction(node, NEW)
     order = [
         words.index(one)
-        for one in ("--download-only", "systemctl stop", "before any starts", str(upgrade_commands(node, NEW)))
+        for one in ("--download-only", "systemctl stop", "before you start any", str(upgrade_commands(node, NEW)))
     ]
     assert order == sorted(order)
     for other in (downtime_instruction(None, NEW), restart_instruction(node, DOWNTIME)):
-        assert "must stop before any starts" in other
+        assert "before you start any" in other
 
 
 def test_a_runbook_downloads_everywhere_then_stops_all_and_starts_the_master_first() -> None:
@@ -288,12 +288,16 @@ def test_options_that_need_other_nodes_are_wrong_usage(books: Command) -> None:
     for option in (["--canary"], ["--strategy", "drain"], ["--batch-size", "2"]):
         for start in (["upgrade", "books"], ["check", "http://127.0.0.1:9"]):
             code, _, err = books(*start, "--to", "3.4", "--downtime", *option)
-            assert (code, f"leave out {option[0]} or --downtime" in err) == (2, True), err
+            assert (code, f"omit {option[0]} or --downtime" in err) == (2, True), err
 
 
 def test_the_check_prints_the_command_that_begins_its_downtime(books: Command) -> None:
     out = books("check", "books", "--downtime")[1]
-    assert ("downtime_needed" in out, "3 nodes stop together" in out, "Nodes up" in out) == (True, True, False)
+    assert ("downtime_needed" in out, "full-cluster restart of 3 nodes" in out, "Nodes up" in out) == (
+        True,
+        True,
+        False,
+    )
     _, *words, _ = shlex.split(out.splitlines()[-1])
     task = books(*words, "--json")[1]
     assert (task["policy"]["downtime"], len(task["batches"])) == (True, 1)
@@ -304,4 +308,4 @@ def test_a_check_by_url_plans_a_downtime_without_a_rollback(shardlift: Command) 
         code, report, _ = shardlift("check", url, "--to", "3.4", "--downtime", "--json")
     blocking = {one["rule"] for one in report["findings"] if one["severity"] == BLOCK}
     facts = {one["label"]: one["answer"] for one in report["summary"]["facts"]}
-    assert (code, blocking, facts["Way back"], report["downtime"]) == (3, {"way_back_exists"}, "No rollback", True)
+    assert (code, blocking, facts["Rollback"], report["downtime"]) == (3, {"way_back_exists"}, "Not available", True)

@@ -65,7 +65,7 @@ async def test_an_index_bound_to_a_node_blocks_and_the_remedy_helps(fast_home: P
         assert {severity for severity, _ in evacuation_findings(report)} == {Severity.BLOCK}
         finding = next(one for one in report.findings if one.rule == "drain_can_end")
         assert f'PUT index-0/_settings {{"{key}": null}}' in finding.remedy
-        with pytest.raises(RefusedError, match="cannot go to"):
+        with pytest.raises(RefusedError, match="cannot be upgraded to"):
             await lab.submit()
         del index.settings[key]
         assert (await check(lab)).plan is not None
@@ -85,7 +85,7 @@ async def test_check_reports_moves_that_only_the_engine_refuses(lab: Lab):
     report = await check(lab)
     found = evacuation_findings(report)
     assert found
-    assert all("the engine would refuse" in reason for _, reason in found)
+    assert all("the engine would reject" in reason for _, reason in found)
     assert {severity for severity, _ in found} == {Severity.WARN}, "another copy of each shard is started"
     assert report.plan is not None
 
@@ -126,7 +126,7 @@ def test_the_command_line_prints_each_node_and_the_totals(capsys: pytest.Capture
     assert heading == "Plan: 3 nodes, one at a time, strategy drain"
     assert [line.split()[1] for line in nodes] == [node.name for node in plan.nodes]
     assert "1 copy (10 B) moves to" in nodes[0]
-    assert "11 % of 1000 B" in disk
+    assert "11% of 1000 B" in disk
 
 
 MIXES = [

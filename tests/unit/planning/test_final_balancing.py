@@ -67,7 +67,9 @@ async def test_the_wait_has_a_time_limit() -> None:
     assert max(engine.waits) <= 10
 
 
-@pytest.mark.parametrize(("size_gib", "waited_s", "said"), [(40, 600, ""), (400, 0, "for about 2 h 50 min")])
+@pytest.mark.parametrize(
+    ("size_gib", "waited_s", "said"), [(40, 600, ""), (400, 0, "which will take about 2 h 50 min")]
+)
 async def test_nobody_waits_for_a_balancing_that_cannot_end_in_time(size_gib: int, waited_s: float, said: str) -> None:
     clock = VirtualClock()
     engine, balancing = cast("Engine", Balancing(clock, 1000)), FinalBalancing(size_gib << 30, 1)

@@ -17,12 +17,12 @@ NOW = datetime(2026, 1, 5, 12, tzinfo=UTC)
 @pytest.mark.parametrize(
     ("held", "words"),
     [
-        (None, "Unknown: Only a snapshot leads back, and Shardlift could not read them"),
-        (set(), "No snapshot: So there is no way back"),
-        ({"b"}, "Incomplete: 1 of 2 indices is in no snapshot: a"),
+        (None, "Unknown: It requires a snapshot, and Shardlift could not list them"),
+        (set(), "No snapshot: The upgrade cannot be undone"),
+        ({"b"}, "Incomplete: 1 of 2 indices is not in any snapshot: a"),
         (
             {"a", "b"},
-            "Each index is in a snapshot, up to 3 days old: Restore it into a new cluster, without later writes",
+            "Every index is in a snapshot, up to 3 days old: Restore it into a new cluster; later writes are lost",
         ),
     ],
 )

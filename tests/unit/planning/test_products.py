@@ -22,7 +22,7 @@ WAZUH = {"installed_as": "rpm", "home": "/usr/share/wazuh-indexer"}
 DATA_NODE = {"installed_as": "tar", "home": "/usr/share/graylog-datanode/dist/opensearch-2.19.4-linux-x64"}
 OTHER = {"installed_as": "deb", "home": "/opt/acme/search"}
 USUAL = {"installed_as": "deb", "home": "/usr/share/opensearch"}
-VENDORS = re.compile(r"systemctl \w+ opensearch|apt-get|dnf|package source|/etc/opensearch|--unit opensearch")
+VENDORS = re.compile(r"systemctl \w+ opensearch|apt-get|dnf|package repository|/etc/opensearch|--unit opensearch")
 REBOOT = Policy(reboot=True)
 
 

@@ -71,13 +71,13 @@ def test_a_write_block_is_announced_where_clients_may_write(body: IndexBody, blo
     ("change", "body", "reason", "remedy"),
     [
         ({"closed": True}, {}, "closed", "POST books/_open"),
-        ({"settings": {"index.blocks.read_only": "true"}}, {}, "a block forbids it", "PUT books/_settings"),
+        ({"settings": {"index.blocks.read_only": "true"}}, {}, "an index block prevents it", "PUT books/_settings"),
         ({"settings": {"index.store.type": "snapshot"}}, {}, "searchable snapshot", "restore it"),
-        ({"settings": {"index.xpack.ccr.following_index": "true"}}, {}, "another cluster", "_ccr/unfollow"),
+        ({"settings": {"index.xpack.ccr.following_index": "true"}}, {}, "remote cluster", "_ccr/unfollow"),
         ({"settings": {"index.frozen": "true"}}, {}, "it is frozen", "POST books/_unfreeze"),
         ({"system": True}, {}, "system index", "_migration/system_features"),
-        ({}, {"mappings": {"_source": {"enabled": False}}}, "whole documents", "fill a new index"),
-        ({}, {"mappings": {"_source": {"excludes": ["text"]}}}, "whole documents", "fill a new index"),
+        ({}, {"mappings": {"_source": {"enabled": False}}}, "store complete documents", "fill a new index"),
+        ({}, {"mappings": {"_source": {"excludes": ["text"]}}}, "store complete documents", "fill a new index"),
     ],
 )
 def test_what_cannot_be_built_again_has_a_remedy(change: dict, body: dict, reason: str, remedy: str) -> None:
@@ -91,7 +91,7 @@ def test_what_cannot_be_built_again_has_a_remedy(change: dict, body: dict, reaso
 def test_an_index_needs_a_primary_room_and_a_possible_name() -> None:
     lost = (copy(None, primary=True), copy(NAMES[0], primary=False))
     assert "primary" in plan(index(**OLD), shards=lost).findings[0].reason
-    assert "no room" in plan(index(**OLD), nodes=nodes(disk_available_bytes=1_501)).findings[0].reason
+    assert "not enough disk space" in plan(index(**OLD), nodes=nodes(disk_available_bytes=1_501)).findings[0].reason
     assert "too long" in plan(index("b" * 250, **OLD)).findings[0].reason
 
 
@@ -99,7 +99,7 @@ def test_opensearch_cannot_exchange_indices_of_data_streams() -> None:
     old = index(created_on=Version(1, 3, 20))
     observed = seen(indices=(old,), nodes=nodes("2.19.4", EngineKind.OPENSEARCH))
     found = plan_rebuilds(observed, sim_image("3.4.0"), {"books": IndexBody("books", data_stream="logs")})
-    assert "cannot exchange an index of a data stream" in found.findings[0].reason
+    assert "cannot replace a backing index of a data stream" in found.findings[0].reason
 
 
 def test_a_new_index_must_be_new_enough() -> None:

@@ -93,7 +93,7 @@ def test_a_task_that_has_begun_offers_no_strategy() -> None:
 def test_an_upgrade_is_offered_another_strategy_and_not_told_that_the_obstacle_is_harmless() -> None:
     shards = tuple(copy(name, primary=name == NAMES[0]) for name in NAMES)
     (finding,) = plan_and_forecast(rule_input(indices=(index(replicas=2),), shards=shards))[2]
-    assert (finding.rule, "or use the strategy in_place" in finding.remedy) == ("copies_fit", True)
+    assert (finding.rule, "or use the in_place strategy" in finding.remedy) == ("copies_fit", True)
 
 
 @pytest.mark.parametrize("task", ["replace", "migrate"])

@@ -38,7 +38,7 @@ def test_all_means_all_but_system_indices_and_a_data_stream_brings_its_own() -> 
 @pytest.mark.parametrize("kind", NameKind)
 @pytest.mark.parametrize("name", ["books", "logs"])
 def test_no_name_is_taken_from_anything(kind: NameKind, name: str) -> None:
-    with pytest.raises(RefusedError, match=f"overwrites nothing, and {name} is {kind}"):
+    with pytest.raises(RefusedError, match=f"{name} is {kind}, and a restore overwrites nothing"):
         planned(**{name: kind})
     with pytest.raises(RefusedError, match=f"{name}_2 is {kind}"):
         planned(name, "*_2", **{f"{name}_2": kind})
@@ -59,7 +59,7 @@ def test_aliases_return_only_where_they_can_meet_no_others() -> None:
 
 def test_of_a_partial_snapshot_only_whole_indices_return() -> None:
     partial = replace(ALL, incomplete=frozenset({"films"}))
-    with pytest.raises(RefusedError, match="lacks shards of films"):
+    with pytest.raises(RefusedError, match="is missing shards of films"):
         planned(contents=partial)
     assert "films" not in planned("*,-films", contents=partial).indices
 
@@ -70,9 +70,9 @@ def test_of_a_partial_snapshot_only_whole_indices_return() -> None:
         ("boks", "", "no index or data stream boks"),
         ("x*", "", "matches nothing"),
         (".security-7", "", "only system indices"),
-        ("books,films", "one", "2 indices would get the name one"),
-        ("books", ".*", "cannot have the name .books"),
-        ("books", "_*", "cannot have the name _books"),
+        ("books,films", "one", "2 indices would be renamed to one"),
+        ("books", ".*", ".books is not a valid index name"),
+        ("books", "_*", "_books is not a valid index name"),
         ("books", "*" * 60, "too long"),
     ],
 )
@@ -159,7 +159,7 @@ def test_elasticsearch_8_restores_kibana_as_a_feature_state() -> None:
     assert (plan.names, plan.feature_states, [*plan.indices], plan.overwrites) == ((), ("kibana",), [".kibana_1"], True)
     with pytest.raises(RefusedError, match="kibana_8"):
         plan_restore(FEATURES, ".kibana*", Renaming(), live, context)
-    with pytest.raises(UsageError, match="only under their own names"):
+    with pytest.raises(UsageError, match="cannot rename the system indices"):
         plan_restore(FEATURES, ".kibana*", Renaming.of_template("old*"), {}, context)
 
 
@@ -191,7 +191,7 @@ def test_an_existing_data_stream_gets_its_backing_indices_back() -> None:
     assert restore(first, first, second).names == (first,)
     plan = restore("logs", second, third)
     assert (plan.names, plan.replaced, plan.detached) == ((first, second), (second,), {first: "logs"})
-    with pytest.raises(RefusedError, match="was created again"):
+    with pytest.raises(RefusedError, match="was recreated"):
         restore("logs", first)
 
 

@@ -267,16 +267,16 @@ def test_a_rehearsal_without_an_answer_and_changes_to_files_only_warn() -> None:
 def test_a_node_that_could_not_even_restart_now_is_named() -> None:
     rehearsal = Rehearsal(starts=False, cause="certificate expired", restarts=False)
     (finding,) = check_plan(rule_input(hosts={NAMES[0]: replace(HOST, rehearsal=rehearsal)}))
-    assert finding.evidence == "certificate expired; a restart with 2.19.4 fails, too"
+    assert finding.evidence == "certificate expired; a restart with 2.19.4 would also fail"
 
 
 @pytest.mark.parametrize(
     ("rehearsal", "severity", "reason", "evidence"),
     [
-        (Rehearsal(False, "bad format", refuses_metadata=True), Severity.BLOCK, "refuses the node's", "bad format"),
+        (Rehearsal(False, "bad format", refuses_metadata=True), Severity.BLOCK, "rejects the node's", "bad format"),
         (Rehearsal(True, unchecked="no room"), Severity.WARN, "accepts the node's metadata", "no room"),
-        (Rehearsal(False, "expired", unchecked="no room"), Severity.BLOCK, "does not start", "expired"),
-        (Rehearsal(True, start_s=80, start_limit_s=75), Severity.WARN, "systemd may end", "needed 80 s"),
+        (Rehearsal(False, "expired", unchecked="no room"), Severity.BLOCK, "failed to start", "expired"),
+        (Rehearsal(True, start_s=80, start_limit_s=75), Severity.WARN, "systemd may time out", "rehearsal took 80 s"),
     ],
 )
 def test_a_rehearsal_says_what_the_metadata_has_shown(
@@ -342,7 +342,7 @@ def test_unknown_is_never_healthy(what: dict[str, object], rule: str) -> None:
 def test_a_warning_rule_also_warns_if_the_answer_is_missing() -> None:
     (finding,) = check_plan(rule_input(dangling=None))
     assert (finding.rule, finding.severity) == ("dangling_indices", Severity.WARN)
-    assert "did not answer" in finding.evidence
+    assert "GET _dangling failed" in finding.evidence
 
 
 def test_exclusions_of_the_running_task_are_no_leftovers() -> None:

@@ -180,7 +180,7 @@ def test_two_old_knn_settings_of_an_index_are_one_finding() -> None:
     [
         ("opensearch:1.3.20", "opensearch:2.19.4", "_type"),
         ("elasticsearch:7.17.29", "elasticsearch:8.19.0", "_type"),
-        ("elasticsearch:7.10.2", "opensearch:1.3.20", "may refuse OpenSearch"),
+        ("elasticsearch:7.10.2", "opensearch:1.3.20", "may reject OpenSearch"),
         ("opensearch:2.19.4", "opensearch:3.4.0", None),
     ],
 )

@@ -28,11 +28,11 @@ def said(running: str, target: str, *indices: str, home: str = "", **more: objec
 @pytest.mark.parametrize(
     ("running", "target", "home", "name", "words"),
     [
-        ("2.19.4", "2.19.5", WAZUH, "books-2", "next release of wazuh-indexer contains opensearch:2.19.5"),
+        ("2.19.4", "2.19.5", WAZUH, "books-2", "next wazuh-indexer release contains opensearch:2.19.5"),
         ("2.19.4", "3.4.0", WAZUH, "wazuh-alerts-4.x-2026.01.01", "install Wazuh 5 as a new cluster"),
-        ("3.3.2", "3.4.0", WAZUH, "books-2", "server and dashboard the same version"),
-        ("2.19.4", "3.4.0", "", "wazuh-alerts-4.x-2026.01.01", "support only their own indexer"),
-        ("2.19.4", "2.19.5", DATA_NODE, "graylog_0", "next release of graylog-datanode contains opensearch:2.19.5"),
+        ("3.3.2", "3.4.0", WAZUH, "books-2", "server and dashboard to the same version"),
+        ("2.19.4", "3.4.0", "", "wazuh-alerts-4.x-2026.01.01", "supports only its own indexer"),
+        ("2.19.4", "2.19.5", DATA_NODE, "graylog_0", "next graylog-datanode release contains opensearch:2.19.5"),
         ("2.19.4", "3.4.0", "", "graylog_0", "Graylog 7.0 and older do not start with it"),
         ("2.15.0", "2.19.4", "", "gl-events_3", "only some of its releases support opensearch:2.19.4"),
         ("7.10.2", "7.17.29", "", "graylog_12", "no Elasticsearch after 7.10.2"),

@@ -70,7 +70,7 @@ def test_elasticsearch_decides_what_blocks() -> None:
     ours = to_elasticsearch_9(*found, settings=ClusterSettings(transient={"b.c": "1"}))
     assert brief(check_plan(ours)) == [
         ("block", 'PUT books,films/_settings {"index.a": null}'),
-        ("warn", "follow https://why; then GET /_migration/deprecations no longer lists it"),
+        ("warn", "follow https://why, and verify that GET /_migration/deprecations no longer lists it"),
         ("warn", 'PUT _cluster/settings {"transient": {"b.c": null}}'),
     ]
     assert check_plan(ours)[0].subject == "books, films"
@@ -79,9 +79,9 @@ def test_elasticsearch_decides_what_blocks() -> None:
 
 
 def test_unknown_deprecations_are_one_warning_before_a_major_upgrade_only() -> None:
-    unread = Readiness(unread={"/_migration/deprecations": "the login lacks the privilege x"})
+    unread = Readiness(unread={"/_migration/deprecations": "the account lacks the privilege x"})
     (finding,) = check_plan(to_elasticsearch_9(readiness=unread))
-    assert (finding.severity, finding.evidence) == (Severity.WARN, "the login lacks the privilege x")
+    assert (finding.severity, finding.evidence) == (Severity.WARN, "the account lacks the privilege x")
     minor = replace(NEW, engine=EngineKind.ELASTICSEARCH, version=Version(8, 19, 9))
     assert check_plan(to_elasticsearch_9(readiness=unread, image=minor)) == ()
 
@@ -99,7 +99,7 @@ def test_one_finding_for_each_removed_setting_names_all_templates() -> None:
     ready = Readiness((*(TemplateSeen(path, {MMAP: "dvd"}) for path in kinds), knn))
     vectors, maps = check_plan(rule_input(readiness=ready))
     assert maps.evidence == f"{MMAP} is in {', '.join(kinds)}"
-    assert maps.remedy == "GET _template/a, and store the template of the answer again without the setting"
+    assert maps.remedy == "GET _template/a, and store the returned template again without the setting"
     assert vectors.remedy.endswith("in the `method` of each knn_vector field of the mapping")
     assert check_plan(rule_input(readiness=ready, image=replace(NEW, version=Version(2, 19, 5)))) == ()
     on_3 = tuple(member(name, "3.3.2") for name in NAMES)
@@ -311,7 +311,7 @@ def test_a_plugin_that_is_a_part_of_elasticsearch_8_needs_no_file(name: str, ask
     image = replace(NEW, engine=EngineKind.ELASTICSEARCH, version=Version(8, 19, 0))
     nodes = tuple(member(one, "7.17.29", engine=EngineKind.ELASTICSEARCH) for one in NAMES)
     found = check_plan(rule_input(nodes=nodes, image=image, hosts={NAMES[0]: host}))
-    assert any("each release needs its own" in one.reason for one in found) is asks
+    assert any("which must match the new version" in one.reason for one in found) is asks
 
 
 def test_a_restart_asks_no_rule_about_another_release() -> None:
@@ -359,7 +359,7 @@ def test_a_certificate_that_the_engine_lists_too_is_reported_once() -> None:
 
 def test_the_release_that_a_known_fault_recommends_does_not_have_it_and_blocks_for_nothing_else() -> None:
     for table in tables("known_faults.toml", "fault"):
-        if named := re.match(r"go to \w+ ([\d.]*\d)", table["better"]):
+        if named := re.match(r"upgrade (?:directly )?to \w+ ([\d.]*\d)", table["better"]):
             better = host_release(f"{table['engine']}:{named[1]}", ())
             assert better is not None, table["better"]
             left = faults_of(better.engine, better.version)

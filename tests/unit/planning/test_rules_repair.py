@@ -26,7 +26,7 @@ def test_a_missing_node_comes_first_and_does_not_block_the_plan(strategy: Strate
     asked = replace(ONE_MISSING, strategy=strategy)
     (finding,) = check_plan(asked)
     assert (finding.rule, finding.severity, finding.subject) == ("nodes_present", WARN, LAST.name)
-    assert "repairs it first" in finding.reason
+    assert "will repair it first" in finding.reason
     assert check_batches(asked, ([LAST], [SECOND], [FIRST])) == ()
 
 

@@ -101,11 +101,11 @@ REFUSED = {
         "data_tier",
         "_tier_preference",
     ),
-    "an attribute that no node has": (asked(shared={AWARE_OF: "rack"}), "awareness", "another value of rack"),
+    "an attribute that no node has": (asked(shared={AWARE_OF: "rack"}), "awareness", "whose rack differs from that of"),
     "two copies in a zone that may have one": (
         asked({f"{OWN}exclude._name": C}, {AWARE_OF: "zone"}, nodes=TWO_ZONES),
         "awareness",
-        "another value of zone",
+        "whose zone differs from that of",
     ),
     "an index that was disabled meanwhile": (
         asked({f"{OWN}enable": "primaries"}, node=CLUSTER.node(A)),
@@ -122,7 +122,7 @@ REFUSED = {
             nodes=FULL, shards=tuple(replace(one, size_bytes=70) for one in EVERYWHERE), indices=(index(replicas=2),)
         ),
         "disk_threshold",
-        "free disk space on",
+        "free up disk space on",
     ),
     "a large replica on Elasticsearch 8": (
         asked(
@@ -130,7 +130,7 @@ REFUSED = {
             **elasticsearch("8.19.0", disk_available_bytes=160),
         ),
         "disk_threshold",
-        "free disk space on",
+        "free up disk space on",
     ),
     "a restart beside a newer replica": (restart("2.19.4", "3.4.0", "2.19.4"), "node_version", "finish the upgrade"),
 }

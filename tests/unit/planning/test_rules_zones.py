@@ -69,11 +69,11 @@ def test_shardlift_turns_on_awareness_only_if_every_copy_has_a_place() -> None:
         return turns_aware(asked), [one.reason for one in check_plan(asked) if one.rule == "zone_ceiling"]
 
     assert found(1, {0: "zone-c"})[0]
-    assert "the engine spreads copies over the zones" in found(1, {0: "zone-c"})[1][0]
+    assert "the engine will spread shard copies across the zones" in found(1, {0: "zone-c"})[1][0]
     # A zone takes two of four copies at most, and zone-c has only one node.
     assert found(3, {0: "zone-c"})[0] is False
-    assert found(3, {0: "zone-c"})[1][0].endswith("only 3 of 4 copies of each shard of books have a place")
-    assert found(1, {0: "zone-b"})[1][0].endswith("data nodes are in zone-b only")
+    assert found(3, {0: "zone-c"})[1][0].endswith("only 3 of 4 copies of each shard of books can be allocated")
+    assert found(1, {0: "zone-b"})[1][0].endswith("data nodes are only in zone-b")
     for layer in ("persistent", "transient", "defaults"):
         assert found(1, {0: "zone-c"}, **{layer: {AWARE_OF: "rack"}}) == (False, []), (
             "another attribute already separates the copies"

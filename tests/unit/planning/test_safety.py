@@ -149,9 +149,9 @@ def test_messages_name_the_votes_that_are_missing() -> None:
     nodes = tuple(member(name, roles=MASTER) for name in NAMES[:3])
     voting = VotingSeen(frozenset(node.id for node in nodes), frozenset())
     assert electorate(nodes, voting).problem(NAMES[:2]) == (
-        "the voting configuration has 3 nodes: 2 votes are needed, 1 would stay"
+        "the voting configuration has 3 nodes: 2 votes are required, but only 1 would remain"
     )
     elder = [member(name, "6.8.23", engine=EngineKind.ELASTICSEARCH) for name in NAMES[:3]]
     assert electorate(elder, None, "3").problem(NAMES[:1]) == (
-        "discovery.zen.minimum_master_nodes is 3: 3 votes are needed, 2 would stay"
+        "discovery.zen.minimum_master_nodes is 3: 3 votes are required, but only 2 would remain"
     )

@@ -176,7 +176,7 @@ async def test_awareness_stays_as_it_is(lab: Lab, target: str, theirs: str | Non
 @pytest.mark.lab(zones=(A,))
 async def test_awareness_stays_off_if_the_nodes_are_in_other_zones(lab: Lab) -> None:
     mover = await Move.of(lab, A, SPREAD)
-    assert f"zone awareness stays off: data nodes are in {A} only" in await mover.end()
+    assert f"zone awareness remains disabled: data nodes are only in {A}" in await mover.end()
     assert lab.world.persistent == {}
 
 

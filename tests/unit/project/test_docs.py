@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import tomllib
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -132,7 +133,7 @@ def test_the_source_names_pages_that_exist():
         if path.suffix in {".py", ".html", ".sh", ".toml"}:
             found |= {words.split("`")[0] for words in path.read_text("utf-8").split("`shardlift docs ")[1:]}
     assert len(found) > 5
-    for page in found - {"PAGE"}:
+    for page in found - {"PAGE"} | set(tomllib.loads((ROOT / "docs" / "aliases.toml").read_text("utf-8"))):
         find(known, page)
     for path in (ROOT / "src").rglob("*.py"):
         for name in re.findall(r"\bdocs/([a-z_/-]+\.md)", path.read_text("utf-8")):

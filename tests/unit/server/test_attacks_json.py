@@ -27,7 +27,7 @@ async def test_a_css_upgrade_with_such_a_value_is_refused(world: World) -> None:
     path = world.path("/inst-type/all/image/upgrade")
     for value in VALUES:
         answer = await world.call("POST", path, raw=body.replace('"HERE"', value).encode())
-        assert "note: JSON cannot hold" in assert_error(answer, 400, "CSS.0001")["error_msg"], value
+        assert "note: JSON cannot represent" in assert_error(answer, 400, "CSS.0001")["error_msg"], value
 
 
 async def test_words_for_such_numbers_are_refused_too(world: World) -> None:

@@ -79,7 +79,7 @@ async def test_a_cluster_that_does_not_answer_is_unavailable(world: World, nodes
         server.server_close()
     cluster = await shown(world)
     assert {cluster["status"], *by_name(cluster, lambda node: node["status"])} == {"303"}
-    assert cluster["failedReason"]["errorMsg"].startswith("the cluster does not answer")
+    assert cluster["failedReason"]["errorMsg"].startswith("the cluster is not responding")
 
 
 async def test_polls_share_one_look_at_the_cluster(world: World, nodes: FakeCluster) -> None:
@@ -118,7 +118,9 @@ async def test_a_snapshot_goes_to_a_repository_of_the_cluster(world, nodes, repo
     assert (listed["name"], listed["version"]) == ("before", "8.19.0")
 
 
-@pytest.mark.parametrize(("repositories", "said"), [([], "has no repository"), (["a", "b"], "several repositories")])
+@pytest.mark.parametrize(
+    ("repositories", "said"), [([], "has no snapshot repository"), (["a", "b"], "several snapshot repositories")]
+)
 async def test_shardlift_does_not_guess_a_repository(world, nodes, repositories, said) -> None:
     nodes.repositories = {name: [] for name in repositories}
     answer = await world.call("POST", world.path("/index_snapshot"), body={"name": "before"})
@@ -131,7 +133,7 @@ async def test_an_upgrade_is_not_planned_with_a_snapshot_that_cannot_begin(world
     request = UpgradeRequest(world.cluster.id, "elasticsearch:8.19.21", policy=Policy(by_hand=True))
     with pytest.raises(RefusedError) as refused:
         await paths.queue([request], snapshot=True)
-    assert ["has no repository" in one.evidence for one in refused.value.findings] == [True]
+    assert ["has no snapshot repository" in one.evidence for one in refused.value.findings] == [True]
     nodes.repositories = {"shardlift": []}
     await paths.queue([request], snapshot=True)
     assert nodes.repositories == {"shardlift": []}, "it waits for its turn"

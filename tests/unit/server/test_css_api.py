@@ -253,7 +253,7 @@ async def test_a_call_that_shardlift_lacks_does_not_look_like_a_missing_cluster(
     for path in (world.path("/ymls/template"), "/v2.0/p/clusters/c/rest", "/v3/auth/tokens"):
         assert path in assert_error(await world.call("GET", path), 400, "APIGW.0101")["error_msg"]
     answer = await world.call("DELETE", world.path())
-    assert "does not have this call" in assert_error(answer, 405, "APIGW.0101")["error_msg"]
+    assert "does not support this call" in assert_error(answer, 405, "APIGW.0101")["error_msg"]
     assert answer.headers["allow"] == "GET"
     for path in ("/nowhere", "/%00", "/docs/assets/no"):
         assert_error(await world.api.send("GET", BASE + path, {}), 404, "CSS.0016")
@@ -261,7 +261,7 @@ async def test_a_call_that_shardlift_lacks_does_not_look_like_a_missing_cluster(
 
 async def test_a_retry_of_a_running_task_advises_to_wait(world: World) -> None:
     answer = await world.call("PUT", world.path(f"/upgrade/{(await world.upgrade()).id}/retry"))
-    assert assert_error(answer, 400, "CSS.5090")["error_msg"].endswith("Wait for its end.")
+    assert assert_error(answer, 400, "CSS.5090")["error_msg"].endswith("Wait for it to finish.")
 
 
 async def test_only_the_log_has_the_traceback_of_a_bug(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -286,6 +286,6 @@ async def test_a_task_says_that_it_waits_for_its_turn_until_it_does_not(world: W
     ]
     ahead = [await world.service.upgrade(UpgradeRequest(one.id, NEW)) for one in others]
     await world.upgrade()
-    assert "It waits for its turn" in (await details(world))[0]["currentNodeDetail"][0]["desc"]
+    assert "Waiting for its turn" in (await details(world))[0]["currentNodeDetail"][0]["desc"]
     await world.service.pause(ahead[0].id)
     assert "It waits" not in (await details(world))[0]["currentNodeDetail"][0]["desc"]

@@ -102,7 +102,7 @@ def test_native_statuses(error: ShardliftError, status: int) -> None:
 
 def test_a_native_refusal_has_the_findings_as_data() -> None:
     body = native_error(refused("disk_room")).body()
-    assert body["findings"] == [finding("disk_room").as_dict()]
+    assert body["findings"] == [finding("disk_room").as_dict(commands=False)]
 
 
 @pytest.mark.parametrize("value", ["a\nb", "\ud800", {"k": ["é"]}, b"raw", "x" * 9000, float("nan")])

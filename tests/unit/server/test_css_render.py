@@ -133,7 +133,7 @@ def waiting(task: Task) -> Task:
 def test_a_waiting_task_names_node_and_reason(*, done, batch_size, completed, current, order, status) -> None:
     shown = detail(waiting(make_task(CLUSTER, IMAGE, done=done, batch_size=batch_size)))
     assert (shown["completedNodes"], shown["currentNodeName"]) == (",".join(completed), ",".join(current))
-    (step,) = [step for step in shown["currentNodeDetail"] if "It waits for Sunday." in step["desc"]]
+    (step,) = [step for step in shown["currentNodeDetail"] if "Waiting for Sunday." in step["desc"]]
     assert (step["order"], step["status"], step["endTime"]) == (order, status, "")
 
 

@@ -34,7 +34,7 @@ async def test_a_snapshot_returns_into_another_cluster_of_the_project(world: Wor
     await world.call("POST", "/api/v1/clusters/spare/snapshots", body={"name": "newer"})
     back = "/api/v1/clusters/spare/snapshots/newer/restore"
     while (answer := await world.call("POST", back, body={"into": "books", "rename": "new-*"})).status_code == 409:
-        assert "still runs" in answer.text
+        assert "is still running" in answer.text
     assert (answer.status_code, "books runs OpenSearch 2.19.4, which cannot read it" in answer.text) == (412, True)
 
 

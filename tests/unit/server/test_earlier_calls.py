@@ -106,7 +106,7 @@ def test_a_zone_in_another_case_is_a_mistake_unless_the_setting_names_it(
 ) -> None:
     words = ("migrate", "books", "--from", "zone-a", "--to", "Zone-A", "--check", "--json")
     code, out, _ = books(*words)
-    assert (code, out.get("message")) == (4, "there is no zone Zone-A, but there is zone-a")
+    assert (code, out.get("message")) == (4, "there is no zone Zone-A, but there is a zone zone-a")
     monkeypatch.setenv("SHARDLIFT_ZONES", "Zone-A")
     code, out, _ = books(*words)
     assert (code, "zone_known" in str(out["findings"])) == (0, False)
@@ -221,7 +221,7 @@ def test_the_audit_log_names_the_project(books: Callable[..., tuple[int, Any, st
 def test_the_fixture_knows_the_earlier_names_of_settings() -> None:
     with pytest.warns(DeprecationWarning, match="retention_lease_timeout_s"), emulator(lease_timeout_s=0):
         pass
-    with pytest.warns(UserWarning, match="there is no setting leese_s"), emulator(leese_s=1):
+    with pytest.warns(UserWarning, match="unknown setting leese_s"), emulator(leese_s=1):
         pass
 
 

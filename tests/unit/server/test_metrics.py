@@ -56,7 +56,7 @@ async def test_a_disk_above_the_flood_stage_is_trouble_everywhere(world: World) 
     one = await standings.of_cluster(world.service, world.cluster)
     found = await summaries.of_cluster(world.service, one, may_act=True, may_rebuild=True)
     assert (found.state, found.sentence) == (State.TROUBLE, f"books: {node} is above the flood-stage watermark")
-    assert [fact.answer for fact in found.facts[:2]] == ["Yes", "Perhaps"]
+    assert [fact.answer for fact in found.facts[:2]] == ["Yes", "Possibly"]
     assert brief(one, may_act=True)[0] == "Disk full:"
 
 

@@ -64,7 +64,7 @@ async def test_a_wrong_upgrade_path_is_refused_with_the_reason(fast_home: Path) 
     async with open_api(fast_home) as api:
         mine, path = await create_books(api)
         for body, status, word in (
-            (b'{"image": "elasticsearch:6.8.23"}', 412, "no upgrade path leads"),
+            (b'{"image": "elasticsearch:6.8.23"}', 412, "there is no upgrade path"),
             (b'{"image": "opensearch:9.9.9"}', 404, "no image"),
             (b'{"image": "opensearch:3.4.0", "via": ["nonsense"]}', 404, "no image"),
             (b'{"image": "opensearch:3.4.0", "via": "opensearch:1.3.20"}', 400, "via"),

@@ -55,8 +55,8 @@ async def test_the_wall_names_a_dead_node_before_a_paused_task(world: World) -> 
     task = await world.keep(at_rest=True, paused=True)
     node = let_die(world, await add_cluster(world.api, world.mine, "shop", "az-a"))
     browser = await with_token(world.api, world.mine.token)
-    assert f"1of 2 clusters in trouble shop: {node} is down" in await words(browser, "/wall")
-    assert "shop is in trouble" in await words(browser, f"/tasks/{task.id}/wall")
+    assert f"1of 2 clusters with problems shop: {node} is down" in await words(browser, "/wall")
+    assert "shop has a problem" in await words(browser, f"/tasks/{task.id}/wall")
 
 
 @shared
@@ -64,14 +64,14 @@ async def test_an_old_tab_hears_who_has_ended_the_task_and_activity_has_it_in_wo
     task, key = await world.keep(at_rest=True), await world.service.keys.create(world.mine.project_id, "deploy")
     browser, who = await with_token(world.api, key.token), f"deploy (key {key.ak[:8]})"
     await browser.press(f"/tasks/{task.id}/do/abort", confirm="books")
-    assert f"This upgrade was ended by {who} at" in (await browser.press(f"/tasks/{task.id}/do/resume")).text
+    assert f"This upgrade was aborted by {who} at" in (await browser.press(f"/tasks/{task.id}/do/resume")).text
     await browser.press("/clusters/books/path/abort", confirm="wrong")
     answer = await world.api.call(key, "POST", f"/api/v1/tasks/{task.id}/pause", token=True)
-    assert f"; {who} ended it" in answer.text
+    assert f"; {who} aborted it" in answer.text
     refused = await words(browser, f"/activity?refused=yes&cluster={world.cluster.id}")
     assert f"{who} Pause the task: books Refused: not possible in that state" in refused
-    assert f"{who} Change an upgrade path: books Refused: a value is wrong" in refused
-    assert ("3 records" in refused, "End the task" in refused) == (True, False)
+    assert f"{who} Change an upgrade path: books Refused: invalid value" in refused
+    assert ("3 records" in refused, "Abort the task" in refused) == (True, False)
     assert "1 record." in await words(browser, f"/activity?who={key.ak}")
 
 
@@ -88,10 +88,10 @@ async def test_only_who_sees_several_projects_gets_their_names(fast_home: Path) 
         one, other = await make_world(api), await make_world(api)
         owner = await entered(api, f"/enter/{await api.service.sessions.link(Person('ann', Role.OWNER, None))}")
         found = await words(owner, f"/?search={one.mine.project}")
-        assert (f"books of project {one.mine.project}" in found, other.mine.project in found) == (True, False)
+        assert (f"books in project {one.mine.project}" in found, other.mine.project in found) == (True, False)
         assert f"Project {other.mine.project} / books" in await words(owner, f"/clusters/{other.cluster.id}")
-        assert f"1 cluster of project {one.mine.project} can go" in await words(owner, "/?group=version")
-        assert "of project" not in await words(await with_token(api, one.mine.token), "/")
+        assert f"1 cluster in project {one.mine.project} can be upgraded" in await words(owner, "/?group=version")
+        assert "in project" not in await words(await with_token(api, one.mine.token), "/")
 
 
 @shared
@@ -117,5 +117,5 @@ async def test_a_long_check_shows_that_it_works_before_its_result(world: World, 
     first = await anext(parts)
     seen.set()
     rest = await anext(parts)
-    assert (b"Shardlift checks books" in first, b"The result" in rest) == (True, True)
+    assert (b"Checking books" in first, b"The result" in rest) == (True, True)
     assert [(first + rest).count(tag) for tag in (b"<main", b"</main>", b"</html>")] == [1, 1, 1]

@@ -44,6 +44,7 @@ from shardlift.summary.of_task import task_summary
 from shardlift.summary.pace import usual_s
 from shardlift.summary.standing import Standing
 from shardlift.summary.standings import Survey
+from shardlift.text.remedy import Remedy
 from shardlift.watching.canary import Comparison, since_start
 from shardlift.watching.monitor import Reading
 from tests.support.clusters.observations import member
@@ -79,12 +80,12 @@ def summary(one: Standing, *records: AuditRecord):
 def test_the_end_is_one_time_and_not_a_range() -> None:
     assert (
         plain(summary(standing(2 * STEPS)).sentence)
-        == "books upgrades node 3 of 3, and is done in about 14 minutes (03:03)"
+        == "books: upgrading node 3 of 3, about 14 minutes remaining (03:03)"
     )
 
 
 def test_the_pace_is_that_of_the_nodes_that_are_done() -> None:
-    assert plain(summary(standing(2 * STEPS + 10)).facts[2].answer) == "13 min a node"
+    assert plain(summary(standing(2 * STEPS + 10)).facts[2].answer) == "13 min per node"
 
 
 def test_the_pace_agrees_with_the_end_after_a_slow_canary() -> None:
@@ -101,7 +102,7 @@ def test_the_cause_stays_on_the_card_of_the_cluster_after_the_end() -> None:
     one = with_row(one, 10, status=StepStatus.FAILED, end=START, evidence={"cause": "no heap", "log": ["a: no heap"]})
     found = trouble_summary(one, may_act=True)
     assert (found.sentence, found.log) == (f"books: {ONE} is down. No heap", ("a: no heap",))
-    assert found.steps[0].title == f"Remove the cause on {ONE}"
+    assert found.steps[0].title == f"Fix the cause on {ONE}"
     assert "and then upgrades 2 more nodes" in found.steps[1].text
     assert idle_summary(replace(one, seen=standing().seen)).detail == f"Its last upgrade failed at {ONE}: No heap."
 
@@ -115,17 +116,17 @@ def test_the_first_node_has_an_end_by_its_bytes() -> None:
     nodes = tuple((replace(node, leaving=Leaving(9, 2**40)),) for node in one.task.plan.nodes)
     one = replace(one, task=replace(one.task, plan=replace(one.task.plan, batches=nodes)))
     one = with_row(one, 0, progress={"bytes_left": 2**40, "recovery_limit_bytes_per_s": 100 * 2**20})
-    assert plain(summary(one).sentence) == "books upgrades node 1 of 3. Its data alone needs about 9 hours more"
+    assert plain(summary(one).sentence) == "books: upgrading node 1 of 3. Relocating its data will take about 9 hours"
     later = replace(with_row(one, 0, progress={"bytes_left": 2**39}), now=START + timedelta(hours=1))
     assert "512.0 GiB of 1.0 TiB" in plain(summary(later).detail)
-    assert "about 5 hours more" in plain(summary(later).sentence)
+    assert "will take about 5 hours" in plain(summary(later).sentence)
 
 
 def test_everybody_sees_that_somebody_has_asked_for_a_pause() -> None:
     found = task_summary(
         standing(STEPS + 3, paused=True), [AuditRecord(START, "ann", "pause", accepted=True)], may_act=False
     )
-    assert plain(found.sentence) == f"books pauses after {TWO}, as ann asked"
+    assert plain(found.sentence) == f"books will pause after {TWO}, as requested by ann"
 
 
 def test_limits_need_nobody() -> None:
@@ -142,12 +143,12 @@ def test_a_command_for_a_host_stands_once_and_whole() -> None:
     asked = Wait(WaitKind.HOST, f"you: on {ONE}, run `{line}`", {"task_id": "t", "node": ONE, "todo": f"run `{line}`"})
     one = with_row(standing(6, policy=Policy(by_hand=True)), 6, progress=asked.as_progress())
     found = summary(one)
-    assert (plain(found.sentence), found.commands) == (f"books waits for you: run this on {ONE}", (line,))
+    assert (plain(found.sentence), found.commands) == (f"books is waiting for you: run this command on {ONE}", (line,))
     assert "apt-get" not in found.detail
     away = with_row(standing(10, policy=Policy(by_hand=True)), 10, progress=asked.as_progress())
-    assert plain(summary(away).sentence) == f"books waits until {ONE} is back"
+    assert plain(summary(away).sentence) == f"books is waiting for {ONE} to rejoin"
     again = summary(with_row(away, 10, progress=asked.as_progress() | {"came_back_as": "opensearch:2.19.4"}))
-    assert again.detail == "It has come back with its old release: run the command below."
+    assert again.detail == "It rejoined with its old version: run the command below."
 
 
 def test_a_canary_is_in_no_hurry_unless_replicas_are_missing() -> None:
@@ -159,9 +160,9 @@ def test_a_canary_is_in_no_hurry_unless_replicas_are_missing() -> None:
         asked = Wait(WaitKind.APPROVAL, "approval", {"task_id": "t", **evidence})
         return summary(with_row(one, SubStep.CLUSTER_REJOIN, progress=asked.as_progress()))
 
-    assert plain(waits().facts[0].why) == "There is no hurry"
+    assert plain(waits().facts[0].why) == "Approve or reject the canary"
     found = waits(missing_replicas="2 replicas are unassigned")
-    assert plain(found.facts[0].why) == "Soon, because replicas are missing"
+    assert plain(found.facts[0].why) == "Approve or reject the canary soon, because replicas are missing"
     assert "2 replicas are unassigned" in found.detail
 
 
@@ -182,11 +183,11 @@ def test_users_are_compared_with_the_level_that_the_task_has_stored() -> None:
         found = users(replace(one, seen=replace(one.seen, load=load), series=TimeSeries(before=Served(10, 120))))
         return plain(f"{found.answer}: {found.why}")
 
-    assert said(Served(10, 600)) == "Perhaps: Searches take 60 ms instead of 12 ms"
-    assert said(Served(10, 150)) == "No: Searches take 15 ms, and 12 ms before"
-    assert said(Served(10, 120, refused=7)) == "Perhaps: Nodes have just refused 7 requests"
+    assert said(Served(10, 600)) == "Possibly: Searches take 60 ms instead of 12 ms"
+    assert said(Served(10, 150)) == "No: Searches take 15 ms, compared with 12 ms before"
+    assert said(Served(10, 120, refused=7)) == "Possibly: Nodes recently rejected 7 requests"
     silent = replace(standing(3), seen=Reading(START, problem="timeout", since=START))
-    assert (users(silent).answer, silent.state) == ("Nobody knows", State.TROUBLE)
+    assert (users(silent).answer, silent.state) == ("Unknown", State.TROUBLE)
 
 
 def test_a_curve_has_a_gap_where_nobody_has_looked() -> None:
@@ -204,12 +205,12 @@ def test_no_refusal_is_only_claimed_for_a_whole_series() -> None:
         points = tuple(Point(START + timedelta(seconds=15 * at), load, 0) for at, load in enumerate(loads))
         one = standing(3 * STEPS, status=TaskStatus.SUCCESS, ended_at=START + timedelta(minutes=39))
         return plain(summary(replace(one, series=TimeSeries(points=points))).sentence).removeprefix(
-            "books runs OpenSearch 3.4.0"
+            "books was upgraded to OpenSearch 3.4.0"
         )
 
-    assert headline(Served(5, 5), Served(5, 5)) == ". No request was refused"
+    assert headline(Served(5, 5), Served(5, 5)) == ". No requests were rejected"
     assert headline(Served(5, 5), None) == headline(Served(), Served()) == headline() == ""
-    assert headline(None, Served(refused=2)) == ". Nodes refused 2 requests"
+    assert headline(None, Served(refused=2)) == ". Nodes rejected 2 requests"
 
 
 def test_the_log_of_a_failure_is_only_drawn() -> None:
@@ -230,7 +231,7 @@ def test_the_log_of_a_failure_is_only_drawn() -> None:
 def test_a_verdict_counts_in_words_and_shows_what_stops_a_node() -> None:
     by_hand = replace(CLUSTER, driver="adopted")
     jvm = Finding("jvm_options_fit", Severity.WARN, ONE, "an old file", "", "edit", FindingTag.NODE_WOULD_NOT_START)
-    assert "if you mind one thing" in verdict(by_hand, "go", [jvm], ()).sentence
+    assert "after you fix 1 host issue" in verdict(by_hand, "go", [jvm], ()).sentence
     assert verdict(CLUSTER, "go", [jvm], ()).state is State.OK, "there, Shardlift adapts the file"
     request = 'PUT _cluster/settings {"persistent": {"cluster.routing.allocation.enable": null}}'
     off = Finding(
@@ -239,11 +240,11 @@ def test_a_verdict_counts_in_words_and_shows_what_stops_a_node() -> None:
         "books",
         "off",
         "seen",
-        request,
+        Remedy(request, [request]),
         FindingTag.ALLOCATION_CAN_BE_ENABLED,
     )
     found = verdict(by_hand, "go", [off], ())
-    assert found.sentence == "books cannot go yet. Fix one thing first"
+    assert found.sentence == "books cannot go yet. Fix 1 issue first"
     assert (found.steps[0].command, found.steps[0].actions[0].label) == (request, "Send this request")
 
 
@@ -272,7 +273,7 @@ def test_a_square_has_the_number_in_the_name_of_its_node() -> None:
 def test_the_first_node_stands_beside_old_ones() -> None:
     found = Comparison("books", {ONE: 90.0, TWO: 4.0}, {ONE: ("[WARN ] a", "[INFO ] b"), TWO: ("[INFO ] c",)})
     odd = {what: plain(own) for what, own, _, look in compared(standing(11), ONE, found) if look}
-    assert odd == {"A small search through it": "90 ms", "Warnings in its log": "1"}
+    assert odd == {"Test search latency": "90 ms", "Warnings in its log": "1"}
 
 
 def test_only_the_present_process_counts_in_a_log() -> None:
@@ -290,8 +291,8 @@ def test_of_200_clusters_the_dead_one_is_first_and_the_rest_is_grouped() -> None
     dead = named("shop", seen=Reading(START, problem="refused", since=START))
     half = replace(named("half"), cluster=replace(CLUSTER, name="half", status=ClusterStatus.CREATING), newer=IMAGE)
     found = overview([*others, half, dead], {}, may_act=True)
-    assert (found.headline, found.state) == ("1 of 200 clusters is in trouble, and 1 waits for you", State.TROUBLE)
-    assert [(row.standing.cluster.name, row.act) for row in found.rows] == [("shop", "See why"), ("half", "Open")]
+    assert (found.headline, found.state) == ("1 of 200 clusters has a problem, and 1 is waiting for you", State.TROUBLE)
+    assert [(row.standing.cluster.name, row.act) for row in found.rows] == [("shop", "Details"), ("half", "Open")]
     assert [(len(group.members), group.newer) for group in found.groups] == [(99, IMAGE), (99, None)]
     assert len(overview([*others, half, dead], {"filter": "failed"}, may_act=True).rows) == 1
 

@@ -22,7 +22,7 @@ async def test_a_click_rejects_the_canary_and_ends_the_group(world: World) -> No
     await runner.finish()
     (task,) = (await service.tasks(world.cluster.id)).items
     early = await world.call("POST", f"/api/v1/tasks/{task.id}/reject")
-    assert (early.status_code, "does not wait for an answer yet" in early.text) == (412, True)
+    assert (early.status_code, "is not waiting for approval yet" in early.text) == (412, True)
     working = asyncio.create_task(runner.finish())
     while task.waits is None or task.waits.kind is not WaitKind.APPROVAL:
         assert task.status is TaskStatus.RUNNING, task.fail_message
@@ -34,7 +34,7 @@ async def test_a_click_rejects_the_canary_and_ends_the_group(world: World) -> No
     await runner.finish()
     assert answer.headers["location"] in {f"/tasks/{task.rejection_id}", f"/tasks/{task.id}"}
     assert (await service.task(task.rejection_id)).status is TaskStatus.SUCCESS
-    assert (await browser.get(f"/tasks/{task.id}/history")).text.count(" began<") == 2, "the task and one node"
+    assert (await browser.get(f"/tasks/{task.id}/history")).text.count(" started<") == 2, "the task and one node"
     shown = (await world.call("GET", f"/api/v1/tasks/{task.id}", {"summary": True})).json()
     assert (shown["status"], shown["rejected"], shown["undone_by"]) == ("FAILED", True, task.rejection_id)
     assert "reject" in [row.action for row in (await service.audit.list(task_id=task.id)).items]

@@ -56,7 +56,7 @@ async def test_a_link_works_once_and_its_cookie_is_only_for_this_server(world: W
         assert {"HttpOnly", "SameSite=lax", "Path=/"} <= set(answer.headers["set-cookie"].split("; "))
         assert (await client.get("/")).status_code == 200
         again = await other.get(f"/enter/{link}")
-        assert (again.status_code, "does not work any more" in again.text) == (404, True)
+        assert (again.status_code, "is no longer valid" in again.text) == (404, True)
         away = await other.get("/clusters/books")
         assert (away.status_code, away.headers["location"]) == (303, "/sign-in?next=/clusters/books")
         assert (await other.get("/?filter=you")).headers["location"] == "/sign-in?next=/%3Ffilter%3Dyou"
@@ -70,7 +70,7 @@ async def test_a_token_signs_in_until_its_key_is_revoked(world: World) -> None:
     key = await world.service.keys.create(world.mine.project_id, "page")
     async with visitor(world) as client:
         wrong = await client.post("/sign-in", data={"token": "no"})
-        assert (wrong.status_code, "This token is not known" in wrong.text) == (401, True)
+        assert (wrong.status_code, "Unknown token" in wrong.text) == (401, True)
         for there, expected in (("//evil.example", "/"), ("/clusters/books", "/clusters/books")):
             answer = await client.post("/sign-in", data={"token": key.token, "next": there})
             assert answer.headers["location"] == expected
@@ -82,14 +82,14 @@ async def test_a_token_signs_in_until_its_key_is_revoked(world: World) -> None:
 async def test_other_host_names_and_forms_of_other_pages_are_refused(world: World) -> None:
     async with visitor(world, base="http://evil.example") as stranger:
         answer = await stranger.get("/sign-in")
-        assert (answer.status_code, "does not know the host name" in answer.text) == (403, True)
+        assert (answer.status_code, "is not allowed on this server" in answer.text) == (403, True)
     async with visitor(world, base="http://192.0.2.1:8450") as direct:
         assert (await direct.get("/sign-in")).status_code == 200
     task = await world.upgrade()
     async with signed_in(world, Role.OPERATOR, world.mine.project_id) as client:
         for form in ({}, {"csrf": ""}, {"csrf": "0" * 64}):
             answer = await client.post(f"/tasks/{task.id}/do/pause", data=form)
-            assert (answer.status_code, "this form is too old" in answer.text.lower()) == (403, True)
+            assert (answer.status_code, "this form has expired" in answer.text.lower()) == (403, True)
         assert not (await world.service.task(task.id)).paused
         form = {"csrf": csrf_of(await client.get(f"/tasks/{task.id}"))}
         assert (await client.post(f"/tasks/{task.id}/do/pause", data=form)).status_code == 303
@@ -110,14 +110,14 @@ async def test_people_see_only_their_project_and_guests_change_nothing(world: Wo
         for path in (f"/tasks/{task.id}", f"/clusters/{world.cluster.name}"):
             assert (await client.get(path)).status_code == 404
         assert "event: signed-out" in (await client.get(f"/live/tasks/{task.id}")).text
-        assert "There is no cluster yet" in (await client.get("/")).text
+        assert "No clusters yet" in (await client.get("/")).text
     async with signed_in(world, Role.VIEWER, world.mine.project_id) as client:
         page = await client.get(f"/tasks/{task.id}")
         names = {"task_id": task.id, "name": world.cluster.name, "action": "pause", "kind": "restart"}
         paths = {route.path for part in routes.PARTS for route in part.routes if "POST" in route.methods}
         for path in paths - {"/sign-in", "/sign-out", "/enter/{link}", "/clusters/{name}/upgrade/plan"}:
             answer = await client.post(path.format_map(defaultdict(lambda: "x", names)), data={"csrf": csrf_of(page)})
-            assert (answer.status_code, "may only look here" in answer.text) == (403, True), path
+            assert (answer.status_code, "have read-only access" in answer.text) == (403, True), path
         assert len(paths) > 20
 
 
@@ -127,7 +127,7 @@ async def test_only_the_owner_lets_the_server_connect_somewhere_or_read_a_file(w
         form |= {"node": world.cluster.nodes[0].name, "host": "elsewhere"}
         for path in ("/add", "/add/checks", "/releases", f"/clusters/{world.cluster.id}/nodes/replace/checks"):
             answer = await client.post(path, data=form)
-            assert "only the owner of the home" in answer.text.lower(), path
+            assert "only the owner of the state directory" in answer.text.lower(), path
     async with signed_in(world, Role.OWNER, None) as client:
         answer = await client.post("/releases", data={"csrf": csrf_of(await client.get("/help")), "file": "a.deb"})
         assert (answer.status_code, 'id="error-file" role="alert">The path is not absolute' in answer.text) == (
@@ -148,12 +148,12 @@ async def test_the_plan_says_why_there_is_none(world: World) -> None:
         assert "/upgrade" not in (await client.get("/clusters/newest")).text
         for cluster, words in (
             (newest, "newest is up to date with OpenSearch 3.8.0"),
-            (half, "half is not complete"),
-            (world.cluster, f'<a href="/tasks/{task.id}">Open that work</a>'),
+            (half, "half is still being created or deleted"),
+            (world.cluster, f'<a href="/tasks/{task.id}">Open the task</a>'),
         ):
             text = (await client.get(f"/clusters/{cluster.id}/upgrade")).text
             assert (words in text, "Start the upgrade" in text) == (True, False), cluster.name
-    with pytest.raises(BusyError, match="not complete"):
+    with pytest.raises(BusyError, match="still being created"):
         await world.service.check(UpgradeRequest(half.id, "opensearch:3.8.0"))
 
 
@@ -161,7 +161,7 @@ async def test_choices_that_no_address_can_hold_get_their_answer(world: World) -
     async with signed_in(world, Role.OWNER, None) as client:
         form, url = {"csrf": csrf_of(await client.get("/help"))}, f"/clusters/{world.cluster.id}/upgrade/plan"
         answer = await client.post(url, data=form | {"window": "a" * 3000})
-        assert (answer.status_code, "at most 256" in answer.text) == (400, True)
+        assert (answer.status_code, "the limit is 256" in answer.text) == (400, True)
         answer = await client.post(url, data=form | {"window": "; ".join(["mon,tue 01:00-05:00 Europe/Berlin"] * 50)})
         assert answer.status_code == 200
 
@@ -172,8 +172,8 @@ async def test_a_downtime_begins_only_after_its_plan_was_shown(world: World) -> 
         page = await client.get(f"{url}?image=opensearch:3.4.0")
         form = {"csrf": csrf_of(page), "image": "opensearch:3.4.0", "chosen": "yes", "canary": "yes", "downtime": "yes"}
         answer = await client.post(url, data=form)
-        assert (answer.status_code, "plan was made without a downtime" in answer.text) == (400, True)
-        assert "Rollback, until you finalize" in answer.text
+        assert (answer.status_code, "plan was made without a full-cluster restart" in answer.text) == (400, True)
+        assert "Available until you finalize" in answer.text
         assert not (await world.service.tasks(world.cluster.id)).total
         await client.post(url, data=form | {"planned_downtime": "yes"}, follow_redirects=True)
     (task,) = (await world.service.tasks(world.cluster.id)).items
@@ -187,7 +187,7 @@ async def test_a_button_switches_the_allocation_on(world: World) -> None:
         blocked = await client.get("/clusters/books/upgrade")
         (url,) = re.findall(r'action="([^"]+/allocation[^"]*)"', blocked.text)
         answer = await client.post(url, data={"csrf": csrf_of(blocked)}, follow_redirects=True)
-        assert "books can go to OpenSearch 3.8.0 now" in answer.text
+        assert "books can be upgraded to OpenSearch 3.8.0 now" in answer.text
 
 
 async def test_a_wall_stays_signed_in_while_it_is_in_use(fast_home: Path) -> None:
@@ -231,7 +231,7 @@ async def test_a_shared_link_ends_after_a_week(fast_home: Path) -> None:
         for _ in range(2):
             assert await api.service.sessions.find((await api.service.sessions.open(link)).token) == guest
         clock.forward(SHARE_S)
-        with pytest.raises(Exception, match="does not work any more"):
+        with pytest.raises(Exception, match="is no longer valid"):
             await api.service.sessions.open(link)
 
 
@@ -239,15 +239,15 @@ async def test_a_wrong_choice_is_one_sentence_and_not_a_traceback(world: World) 
     async with signed_in(world, Role.OPERATOR, world.mine.project_id) as client:
         path = f"/clusters/{world.cluster.name}/upgrade"
         for query, words in (
-            ({"image": "opensearch:9.9.9"}, "the catalogue has no image"),
-            ({"image": NEW.reference, "strategy": "fast"}, "there is no strategy &#39;fast&#39;"),
-            ({"image": NEW.reference, "search_latency_ms": "x"}, "&#39;x&#39; is not a time span"),
-            ({"image": NEW.reference, "window": "sometimes"}, "This is not a maintenance window"),
+            ({"image": "opensearch:9.9.9"}, "the catalog has no image"),
+            ({"image": NEW.reference, "strategy": "fast"}, "unknown strategy &#39;fast&#39;"),
+            ({"image": NEW.reference, "search_latency_ms": "x"}, "&#39;x&#39; is not a duration"),
+            ({"image": NEW.reference, "window": "sometimes"}, "Invalid maintenance window"),
         ):
             answer = await client.get(path, params=query)
             assert (answer.status_code in {400, 404}, words.lower() in answer.text.lower()) == (True, True), answer.text
         typed = {"image": "OpenSearch 3.4.0", "strategy": "In-Place", "search_latency_ms": "50,5", "window": "fri 22-4"}
-        assert ">The plan</h2>" in (await client.get(path, params=typed)).text
+        assert ">Plan</h2>" in (await client.get(path, params=typed)).text
 
 
 async def test_an_error_page_leads_back_to_this_server(world: World) -> None:
@@ -265,7 +265,7 @@ async def test_the_list_finds_clusters_by_name_and_state(world: World) -> None:
             page = await client.get(f"/{query}")
             assert (f'id="cluster-{world.cluster.id}"' in page.text) is found, query
         page = await client.get("/?search=nothing")
-        assert "No cluster fits." in page.text
+        assert "No matching clusters." in page.text
 
 
 async def test_a_guest_has_a_limited_number_of_open_pages_and_sessions(world: World) -> None:
@@ -274,7 +274,7 @@ async def test_a_guest_has_a_limited_number_of_open_pages_and_sessions(world: Wo
         for _ in range(500):
             others.enter_context(pages.slot(Person("ann", Role.VIEWER, world.mine.project_id).counted))
         answer = await client.get("/live/overview")
-        assert (answer.status_code, "pages of this person are open" in answer.text) == (429, True)
+        assert (answer.status_code, "pages for this user are open" in answer.text) == (429, True)
 
     store, now = SessionStore(world.service.store.database), world.service.clock.now()
     owner, guest = f"owner of {world.mine.ak}", f"guest of {world.mine.ak}"

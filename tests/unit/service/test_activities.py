@@ -33,7 +33,7 @@ async def test_the_server_knows_the_work_on_hosts_until_it_answers(tmp_path: Pat
     _, nodes = remote(tmp_path, inspect=[report], read=[b""], rehearse=[rehearse])
     with activities.recording("one"):
         await nodes.inspect([NODE], NEW)
-    assert seen == [(NODE.name, "reads", True), (NODE.name, "rehearses", False)]
+    assert seen == [(NODE.name, "reading", True), (NODE.name, "rehearsing", False)]
     assert activities.of("one") == ()
 
 
@@ -43,11 +43,14 @@ async def test_a_host_says_that_its_rehearsal_still_counts(tmp_path: Path) -> No
     activities = Activities()
     with activities.recording("one"):
         await nodes.inspect([NODE], NEW)
-        assert activities.of("one")[-1].what == f"has rehearsed {NEW.reference} before, and nothing has changed"
+        assert (
+            activities.of("one")[-1].what
+            == f"reusing the earlier rehearsal of {NEW.reference}, because nothing has changed"
+        )
 
 
 def gets(node: str, took_s: float, *, ended: bool) -> dict[str, object]:
-    return {"node": node, "what": "gets it", "took_s": took_s, "ended": ended}
+    return {"node": node, "what": "downloading", "took_s": took_s, "ended": ended}
 
 
 class Slow:
@@ -75,10 +78,10 @@ def test_a_log_gets_a_line_when_work_begins_and_when_it_ends(capsys) -> None:
     assert post_watched(client, "books", "upgrade", body={}) == {"task_id": "t"}
     assert logged(capsys.readouterr().err) == [
         "checking books ...",
-        "the host of n1 gets it ...",
-        "the host of n1 gets it: 12 s",
-        "the host of n2 gets it ...",
-        "the host of n2 gets it: 0.0 s",
+        "n1: downloading ...",
+        "n1: downloading: 12 s",
+        "n2: downloading ...",
+        "n2: downloading: 0.0 s",
     ]
 
 
@@ -87,8 +90,8 @@ def test_a_terminal_shows_how_long_the_first_hosts_have_worked(capsys) -> None:
     view.show([gets(f"n{at}", 75, ended=False) for at in range(25)])
     view.draw(sheet)
     _, *hosts, last = map(str, sheet.lines)
-    assert (len(hosts), hosts[0]) == (10, "  ▶ n0  its host gets it                         1 min 15 s")
-    assert last == "  ▶ 15 more at work"
+    assert (len(hosts), hosts[0]) == (10, "  ▶ n0  downloading                              1 min 15 s")
+    assert last == "  ▶ 15 more in progress"
     view.end("prepared")
     assert capsys.readouterr().err.startswith("✓ 25 hosts prepared  ")
 
@@ -98,4 +101,4 @@ def test_work_gets_its_last_line_although_the_server_has_forgotten_it(capsys) ->
     view.show([gets("n1", 75, ended=False)])
     view.show([])
     view.end("prepared")
-    assert logged(capsys.readouterr().err)[-1] == "the host of n1 gets it: 1 min 15 s"
+    assert logged(capsys.readouterr().err)[-1] == "n1: downloading: 1 min 15 s"

@@ -82,7 +82,7 @@ def test_a_second_adoption_reads_the_cluster_again(shardlift: Command, start: Ca
     first, second = start(), start(silent=frozenset(NAMES[1:]))
     _, before, _ = shardlift("cluster", "adopt", "prod", first.url, "--json")
     code, _, err = shardlift("cluster", "adopt", "prod", second.url)
-    assert (code, "only one address answers" in err) == (0, True), err
+    assert (code, "only one address responds" in err) == (0, True), err
     _, after, _ = shardlift("cluster", "show", "prod", "--json")
     assert after["cluster_id"] == before["cluster"]["cluster_id"]
     assert {node["url"] for node in after["nodes"]} == {f"http://{address}" for address in second.addresses.values()}
@@ -94,7 +94,11 @@ def test_a_known_name_is_refused_for_another_cluster(shardlift: Command, start: 
     known = shardlift("cluster", "adopt", "search", test.url, "--json")[1]["cluster"]["cluster_id"]
     assert shardlift("cluster", "adopt", "search-2", start(uuid="a-third").url)[0] == 0
     code, _, err = shardlift("cluster", "adopt", "search", prod.url)
-    assert (code, "another cluster as search" in err, "such as search-3" in err) == (2, True, True), err
+    assert (code, "a different cluster is already registered as search" in err, "such as search-3" in err) == (
+        2,
+        True,
+        True,
+    ), err
     assert test.url in {node["url"] for node in shardlift("cluster", "show", "search", "--json")[1]["nodes"]}
     assert shardlift("cluster", "adopt", "search", test.url, "--replace", "--json")[1]["cluster"]["cluster_id"] == known
     _, new, _ = shardlift("cluster", "adopt", "search", prod.url, "--replace", "--json")
@@ -112,7 +116,7 @@ async def test_a_cluster_that_takes_a_name_inherits_nothing(start: Callable[...,
         await service.upgrade_paths.queue(
             [UpgradeRequest(old.id, "elasticsearch:8.19.21", policy=Policy(by_hand=True))]
         )
-        with pytest.raises(BusyError, match="an upgrade path runs on it"):
+        with pytest.raises(BusyError, match="an upgrade path is running"):
             await service.adopt(project, "search", prod, replaces=True)
         await service.upgrade_paths.abort(old)
         new = (await service.adopt(project, "search", prod, replaces=True)).cluster
@@ -152,7 +156,7 @@ async def test_without_the_stored_id_the_nodes_tell_clusters_apart(
         keys = Encryption(service.settings.master_key_path)
         early = replace(access_of(keys, known), cluster_uuid=None)
         await service.store.replace_cluster(replace(known, access=seal_access(keys, known, early)))
-        with pytest.raises(UsageError, match="no node of this one has the name and the address"):
+        with pytest.raises(UsageError, match="no node matches the name and address of a registered node"):
             await service.adopt(project, "search", Access((start(uuid="another").url,)))
         assert (await service.adopt(project, "search", access)).cluster.id == known.id
 
@@ -168,7 +172,7 @@ def test_several_given_addresses_are_enough(shardlift: Command, start: Callable[
         ([given[0], f"http://{cluster.addresses[NAMES[0]]}"], True),
     ):
         code, _, err = shardlift("cluster", "adopt", "prod", ",".join(urls))
-        assert (code, "only one address answers" in err) == (0, warned), err
+        assert (code, "only one address responds" in err) == (0, warned), err
 
 
 def test_the_zone_comes_from_the_attribute_over_which_the_engine_spreads_copies(
@@ -189,7 +193,7 @@ def test_shardlift_refuses_what_it_cannot_do_on_an_adopted_cluster(
         (("replace", "prod", "data-3", "--with", "spare"), "add --by-hand"),
         (("upgrade", "prod", "--to", "elasticsearch:8.19.21"), "add --by-hand"),
         (("upgrade", "prod", "--to", "elasticsearch:8.19.21", "--by-hand", "--strategy", "surge"), "cannot add nodes"),
-        (("cluster", "adopt", "1p", start().url), "cannot name a cluster"),
+        (("cluster", "adopt", "1p", start().url), "is not a valid cluster name"),
         (("check", "node-1:9200", "--to", "elasticsearch:8.19.21"), "write it as https://node-1:9200"),
         (("check", "https://node", "--fingerprint", "ab", "--to", "elasticsearch:8.19.21"), "is not a SHA-256"),
     ):
@@ -220,7 +224,7 @@ async def test_an_upgrade_over_several_hops_needs_somebody_on_the_hosts(
     async with open_home_service(Settings(home=fast_home)) as service:
         project_id = (await service.create_project("p")).project_id
         known = (await service.adopt(project_id, "prod", Access((start().url,)))).cluster
-        with pytest.raises(UsageError, match="cannot reach the hosts of prod"):
+        with pytest.raises(UsageError, match="has no access to the hosts of prod"):
             await service.upgrade_paths.begin(known, UpgradeRequest(known.id, "elasticsearch:9.2.4"))
 
 
@@ -235,9 +239,9 @@ async def test_nodes_of_an_adopted_cluster_move_to_its_spare_hosts(
         await service.spare_hosts.add(cluster, "h8", "zone-b")
         assert await service.spare_hosts.add(cluster, "h9", "zone-c") == {"h8": "zone-b", "h9": "zone-c"}
         request = MigrateRequest(cluster.id, "zone-a", "zone-b", policy=Policy(by_hand=True))
-        with pytest.raises(UsageError, match="3 nodes of prod would move to zone-b, and 1 spare hosts are there"):
+        with pytest.raises(UsageError, match="3 nodes of prod would move to zone-b, which has 1 spare hosts"):
             await service.check_move(request)
-        with pytest.raises(UsageError, match=f"h8 is in zone zone-b, and {node.name} in zone-a"):
+        with pytest.raises(UsageError, match=f"h8 is in zone zone-b, but {node.name} is in zone-a"):
             await service.check_move(ReplaceRequest(cluster.id, node.name, host="h8", policy=request.policy))
         cluster = (await service.adopt(project, "prod", access)).cluster  # a new login forgets no host
         assert await service.spare_hosts.remove(cluster, "h8") == {"h9": "zone-c"}
@@ -260,4 +264,4 @@ async def test_nodes_of_an_adopted_cluster_move_to_its_spare_hosts(
 def test_a_node_without_http_is_named(shardlift: Command) -> None:
     with serving(RestCluster((Member("data-0"),))) as url:
         code, _, err = shardlift("cluster", "adopt", "prod", url)
-    assert (code, "no HTTP address of data-0" in " ".join(err.split())) == (2, True), err
+    assert (code, "no HTTP address for data-0" in " ".join(err.split())) == (2, True), err

@@ -38,22 +38,22 @@ async def test_the_page_takes_an_order_hides_no_missing_snapshot_and_then_shows_
     await world.service.operations.show_own(group_id, 60)
     here = f"/groups/{group_id}"
     checked = words((await browser.get(here)).text)
-    assert "2 of 3 clusters can go to OpenSearch 3.4.0 now" in checked
+    assert "2 of 3 clusters can be upgraded to OpenSearch 3.4.0 now" in checked
     assert (checked.count("No index is in a snapshot."), "mail Fix first:" in checked) == (2, True)
 
-    for typed, said in (("1", "Both books and staging have the place 1"), ("last", "is no place in the order")):
+    for typed, said in (("1", "Both books and staging have position 1"), ("last", "is not a valid position")):
         answer = await browser.press(here, **ticks, **{f"place:{books.id}": typed, f"place:{staging.id}": "1"})
         assert (answer.status_code, said in answer.text) == (400, True)
     order = {f"place:{books.id}": "10", f"place:{staging.id}": "9"}
     assert (await browser.press(here, **ticks, **order)).headers["location"] == here
     begun = words((await browser.get(here)).text)
-    assert "staging is about to go to OpenSearch 3.4.0" in begun
-    assert ("books Begins after staging" in begun, "Start one after the other" in begun) == (True, False)
+    assert "staging is about to be upgraded to OpenSearch 3.4.0" in begun
+    assert ("books Starts after staging" in begun, "Start in this order" in begun) == (True, False)
     assert (await browser.press(here, **ticks, **order)).status_code == 400
 
     await world.service.upgrade_paths.abort(books)
     found = (await world.call("GET", f"/api/v1{here}", token=True)).json()
-    assert (found["status"], found["clusters"][1]["text"]) == ("RUNNING", "Left as it was")
+    assert (found["status"], found["clusters"][1]["text"]) == ("RUNNING", "Unchanged")
     assert [one["route"]["group_id"] for one in found["clusters"]] == [group_id] * 2
     await world.service.upgrade_paths.abort(staging)
     assert (await world.call("GET", f"/api/v1{here}", token=True)).json()["status"] == "ABORTED"
@@ -71,7 +71,9 @@ async def test_the_line_of_a_cluster_names_the_index_that_blocks_it(world: World
     assert checked_line(Checked(cluster, (hop,))).text.startswith("Fix first: index-1: ")
     down = replace(old, rule="nodes_present", severity=Severity.WARN, subject="n1")
     hop = replace(hop, check=replace(report, findings=(down,)))
-    assert checked_line(Checked(cluster, (hop,))).text.startswith("Mind: n1: "), "a node that is down is never nothing"
+    assert checked_line(Checked(cluster, (hop,))).text.startswith("Host issue: n1: "), (
+        "a node that is down is never nothing"
+    )
 
 
 async def test_a_group_checks_its_names_first_and_parses_its_policy_once(world: World) -> None:

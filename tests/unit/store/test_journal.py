@@ -254,11 +254,11 @@ async def test_a_hop_and_its_task_begin_in_one_transaction(lab: Lab) -> None:
     one, two, three = (replace(first, id=name * 32) for name in "abc")
     job = new_job(lab, "r", hops=3, task_ids=(one.id,))
     await jobs.add(job, first=one)
-    with pytest.raises(BusyError, match="another task runs"):
+    with pytest.raises(BusyError, match="another task is running"):
         await journal.begin_hop(job, two)
     assert not await due(lab)
     await journal.end_task(one.id, TaskStatus.SUCCESS, None, at)
-    with pytest.raises(BusyError, match="on an upgrade path already"):
+    with pytest.raises(BusyError, match="already has a running upgrade path"):
         await jobs.add(replace(job, id="s" * 32), first=three)
     assert await due(lab) == {lab.cluster.id}
     await journal.job_waits(job.id, Wait(WaitKind.HOP_BLOCKED, "new indices", until=at + timedelta(hours=1)))

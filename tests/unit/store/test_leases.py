@@ -70,7 +70,7 @@ async def test_work_ends_with_its_lease_although_the_database_does_not_answer(la
     assert lease is not None
 
     begun_s = clock.elapsed_s()
-    with pytest.raises(FencedError, match="has lost"):
+    with pytest.raises(FencedError, match="lost the lease"):
         async with leases.kept(lease, 2):
             await lab.clock.sleep(60)
     assert clock.elapsed_s() - begun_s < LEASE_S
@@ -117,7 +117,7 @@ async def test_a_lost_lease_stops_the_work(lab: Lab) -> None:
     await leases.reap("test:")
     other = await leases.claim(lab.cluster.id)
     assert other is not None
-    with pytest.raises(FencedError, match="has lost"):
+    with pytest.raises(FencedError, match="lost the lease"):
         async with leases.kept(lease, 2):
             await lab.clock.sleep(60)
     assert await leases.claim(lab.cluster.id) is None, "the other process keeps its lease"

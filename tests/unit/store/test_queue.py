@@ -44,7 +44,7 @@ async def test_the_oldest_task_runs_first_and_a_pause_gives_its_place_away(fast_
         assert await claimable() == (ids[0],)
         assert [(await service.task(one.id)).queue_position for one in (first, second, third)] == [None, 1, 2]
         reason = (await service.task(third.id)).blocked_by or ""
-        assert "2 tasks before it" in reason
+        assert "2 tasks ahead in the queue" in reason
         assert (await service.task(third.id)).waits.kind is WaitKind.QUEUE
         assert "SHARDLIFT_PROJECT_CLUSTERS_MAX" in reason
         assert (await service.tasks(ids[1])).items[0].queue_position == 1

@@ -128,7 +128,7 @@ class _Pooled:
 def test_a_pooler_that_shares_sessions_is_refused() -> None:
     postgresql.require_sessions(_Pooled(1, 1), _Pooled(2))  # type: ignore[arg-type]
     for one, other in ((_Pooled(1, 1), _Pooled(1)), (_Pooled(1, 3), _Pooled(2))):
-        with pytest.raises(UsageError, match="gives each transaction another session"):
+        with pytest.raises(UsageError, match="uses transaction pooling, but Shardlift requires session"):
             postgresql.require_sessions(one, other)  # type: ignore[arg-type]
 
 
@@ -250,7 +250,7 @@ async def test_the_first_project_is_made_only_once(lab: Lab) -> None:
     await lab.service.keys.create_first_project("second", made.append)
     assert (made, [name for _, name in await lab.service.store.projects()]) == ([], ["lab"])
     (project_id, _), *_ = await lab.service.store.projects()
-    with pytest.raises(NotFoundError, match="no agency"):
+    with pytest.raises(NotFoundError, match="agency 'css' not found"):
         await lab.service.agencies.delete(project_id, "css")
     assert (await lab.service.audit.verify()).problem == ""
 

@@ -25,7 +25,7 @@ def test_the_terminal_calls_a_red_cluster_red_and_lists_it_first(books) -> None:
     assert (made[0], books("fault", "add", "zebra", "dies", "--node", "2")[0]) == (0, 0)
     shown = books("cluster", "show", "zebra")[1]
     assert shown.startswith("✗ zebra is red: ")
-    assert "available" not in shown
+    assert " is available" not in shown, "no upgrade is offered"
     heading, first, second = books("cluster", "list")[1].splitlines()
     assert (heading.split()[-1], first.split()[0], first.split()[4]) == ("NOW", "zebra", "Red:")
     assert second.endswith("3.8.0 is available")
@@ -40,7 +40,7 @@ def test_a_failed_task_begins_with_its_cause_and_its_next_step(books) -> None:
     task = books("upgrade", "books", "--to", "opensearch:3.4.0", "--watch", "--json")[1]
     assert (task["phase"], task["away_nodes"]) == ("failed", {ONE: "stopped"})
     lines = books("task", "show", task["task_id"])[1].splitlines()
-    assert lines[0].startswith(f"✗ books: {ONE} does not start. Unrecognized VM option")
+    assert lines[0].startswith(f"✗ books: {ONE} failed to start. Unrecognized VM option")
     assert lines[-1] == "     shardlift task retry books"
     assert [line.split()[1] for line in lines if line.startswith(("  ✓", "  ✗", "  ·"))] == [*chain(*task["batches"])]
     done = task["nodes_completed"]
@@ -67,17 +67,15 @@ def test_each_action_has_a_button() -> None:
 
 
 def test_a_task_that_prepares_its_hosts_needs_nobody(capsys) -> None:
-    waits = Wait(WaitKind.PREPARE, "its hosts", {"hosts": {ONE: "gets opensearch:3.4.0", TWO: "rehearses"}})
+    waits = Wait(WaitKind.PREPARE, "its hosts", {"hosts": {ONE: "downloading opensearch:3.4.0", TWO: "rehearses"}})
     one = standing(0, between_nodes=waits, at_rest=True)
     one = with_row(one, 0, status=StepStatus.WAITING, begin=None, progress={})
     found = summary(one)
     assert (found.state, found.facts[0].answer) == (State.RUNNING, "No")
-    assert plain(found.detail) == f"Now the host of {ONE} gets opensearch:3.4.0; the host of {TWO} rehearses."
-    assert (brief(one, may_act=True), task_state(one.task)) == (("", "Prepares its hosts"), "prepares")
+    assert plain(found.detail) == f"{ONE}: downloading opensearch:3.4.0; {TWO}: rehearses."
+    assert (brief(one, may_act=True), task_state(one.task)) == (("", "Preparing the hosts"), "prepares")
     add_summary(Sheet(stdout()), SummaryDocument.model_validate(found).model_dump()).print()
-    assert capsys.readouterr().out.startswith(
-        f"▶ books prepares its hosts for the upgrade.\n  Now the host of {ONE} gets"
-    )
+    assert capsys.readouterr().out.startswith(f"▶ books: preparing the hosts for the upgrade.\n  {ONE}: downloading")
 
 
 def test_a_problem_on_the_hosts_is_read_from_its_key_and_an_older_row_still_says_it() -> None:
@@ -86,8 +84,8 @@ def test_a_problem_on_the_hosts_is_read_from_its_key_and_an_older_row_still_says
         found = summary(with_row(standing(10, policy=Policy(by_hand=True)), 10, progress=asked.as_progress()))
         return found.sentence, found.detail
 
-    assert said(problem="other words") == ("books waits for you: other words", "Other words.")
-    assert said() == ("books waits for you", "It waits for you: start h2 again.")
+    assert said(problem="other words") == ("books is waiting for you: other words", "Other words.")
+    assert said() == ("books is waiting for you", "Waiting for you: start h2 again.")
 
 
 def test_a_cause_is_read_from_its_key_and_an_older_row_shows_its_error() -> None:
@@ -96,8 +94,8 @@ def test_a_cause_is_read_from_its_key_and_an_older_row_shows_its_error() -> None
         evidence = {"error": "it ended: no heap", **keys}
         return plain(summary(with_row(one, 10, status=StepStatus.FAILED, evidence=evidence)).sentence)
 
-    assert said(cause="no heap") == f"books: {ONE} does not start. No heap"
-    assert said() == f"books: {ONE} does not start. It ended: no heap"
+    assert said(cause="no heap") == f"books: {ONE} failed to start. No heap"
+    assert said() == f"books: {ONE} failed to start. It ended: no heap"
 
 
 def test_only_a_canary_that_is_known_to_be_empty_is_called_harmless() -> None:
@@ -107,7 +105,9 @@ def test_only_a_canary_that_is_known_to_be_empty_is_called_harmless() -> None:
 
     def harmless(**keys: int) -> bool:
         asked = Wait(WaitKind.APPROVAL, "approval", {"task_id": "t", **keys})
-        return "harms nothing" in summary(with_row(one, SubStep.CLUSTER_REJOIN, progress=asked.as_progress())).detail
+        return (
+            "no data is at risk" in summary(with_row(one, SubStep.CLUSTER_REJOIN, progress=asked.as_progress())).detail
+        )
 
     assert (harmless(copies_held=0), harmless(copies_held=2), harmless()) == (True, False, False)
 

@@ -42,6 +42,6 @@ async def test_the_time_begins_anew_if_another_process_has_continued_meanwhile()
 
 def test_a_server_of_another_site_names_the_right_one(tmp_path: Path) -> None:
     settings = Settings(home=tmp_path, site="rome", database_url="postgresql://db.example.com/shardlift")
-    with pytest.raises(DriverError, match="does not work on cluster books") as refused:
+    with pytest.raises(DriverError, match="does not manage cluster books") as refused:
         open_backend(settings, in_memory=True).hosts(replace(CLUSTER, name="books", driver=SSH, site="berlin"))
     assert "SHARDLIFT_SITE is 'berlin'" in str(refused.value.remedy)

@@ -207,7 +207,7 @@ async def test_a_write_block_of_a_person_stays(lab: Lab) -> None:
 async def test_another_index_of_the_new_name_stays(lab: Lab) -> None:
     age(lab)
     await lab.service.backend.engine(lab.cluster).indices.create(IndexBody("rebuilt-8-index-0"))
-    with pytest.raises(RefusedError, match="another index has it"):
+    with pytest.raises(RefusedError, match="which is already in use"):
         await rebuild(lab)
     assert {"index-0", "rebuilt-8-index-0"} <= {*lab.world.indices}
 
@@ -220,7 +220,7 @@ async def test_documents_that_the_engine_cannot_copy_are_an_error(lab: Lab) -> N
             lab.world.reindexing.clear()
 
     lab.fault = lose_node
-    with pytest.raises(ShardliftError, match=r"has 0 documents, not \d+: the engine has lost the task"):
+    with pytest.raises(ShardliftError, match=r"has 0 documents instead of \d+: the engine has lost the task"):
         await rebuild(lab)
     assert all(index.writable for index in lab.world.indices.values())
 

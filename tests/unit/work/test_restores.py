@@ -92,17 +92,17 @@ async def test_full_disks_refuse_a_restore_or_let_it_fail(lab: Lab) -> None:
     await restore(lab, "copy")
     for node in lab.world.nodes:
         lab.world.fill_disk(node)
-    with pytest.raises(RefusedError, match="have room for 0 B"):
+    with pytest.raises(RefusedError, match="has only 0 B of usable disk space"):
         await restore(lab, "second")
     failed = await standing(lab)
     words = of_restore(failed.snapshot, "books", failed.indices)
     assert (failed.status, words.sentence) == ("FAILED", "books could not restore copy from the snapshot saved.")
-    assert "No node may take their shards" in words.advice
+    assert "No node can hold their shards" in words.advice
 
 
 async def test_a_restore_waits_for_its_snapshot_and_for_a_task(lab: Lab) -> None:
     await lab.service.snapshots.create(lab.cluster, "newer")
-    with pytest.raises(BusyError, match="still runs"):
+    with pytest.raises(BusyError, match="is still running"):
         await restore(lab, "copy", "newer")
     await lab.clock.sleep(600)
     await lab.submit()
@@ -197,6 +197,6 @@ async def test_a_partial_snapshot_points_to_the_newest_complete_one(lab: Lab) ->
     lab.world.advance()
     lab.world.snapshots["later"] = replace(lab.world.snapshots["later"], state=SnapshotState.PARTIAL)
     lab.world.saved_indices["later"][name].complete = False
-    with pytest.raises(RefusedError, match="lacks shards") as refused:
+    with pytest.raises(RefusedError, match="missing shards") as refused:
         await restore(lab, "copy", "later")
-    assert "the newest successful one with them is saved, from" in refused.value.remedy
+    assert "the latest successful snapshot that contains them is saved, from" in refused.value.remedy

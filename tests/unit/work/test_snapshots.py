@@ -181,7 +181,7 @@ async def test_nodes_without_a_folder_for_snapshots(fast_home: Path) -> None:
 
     async with open_lab(fast_home) as lab:
         lab.fault = refuse
-        with pytest.raises(RefusedError, match=r"path\.repo does not name /simulated") as caught:
+        with pytest.raises(RefusedError, match=r"path.repo does not include /simulated") as caught:
             await lab.service.snapshots.create(lab.cluster, "by-hand")
         assert f"`shardlift restart {lab.cluster.name}`" in (caught.value.remedy or "")
         assert await lab.service.snapshots.list(lab.cluster) == ()

@@ -33,16 +33,16 @@ from shardlift.text.readable import counted
 
 def adopt(
     context: typer.Context,
-    name: Annotated[str, typer.Argument(help="Name that Shardlift gives the cluster.")],
+    name: Annotated[str, typer.Argument(help="Name for the cluster in Shardlift.")],
     url: Annotated[
-        str | None, typer.Argument(help="URL of its REST API; several with commas between them. Not with --compose.")
+        str | None, typer.Argument(help="URL of its REST API, or several separated by commas. Not with --compose.")
     ] = None,
     *,
     compose: Annotated[
         str | None,
         typer.Option(metavar="DIRECTORY", help="Directory of the Docker Compose project that runs the nodes."),
     ] = None,
-    here: Annotated[bool, typer.Option("--here", help="Work on the nodes of this machine, through sudo.")] = False,
+    here: Annotated[bool, typer.Option("--here", help="Manage the nodes on this machine, using sudo.")] = False,
     user: User = None,
     password_file: PasswordFile = None,
     api_key_file: ApiKeyFile = None,
@@ -55,14 +55,14 @@ def adopt(
     sudo_password_file: SudoPasswordFile = None,
     replace: Annotated[
         bool,
-        typer.Option("--replace", help="If the name belongs to another cluster, forget that one with its tasks."),
+        typer.Option("--replace", help="If another cluster has this name, forget that cluster and its tasks."),
     ] = False,
-    project: Annotated[str | None, typer.Option(help="Project, by name or id; by default the profile's.")] = None,
+    project: Annotated[str | None, typer.Option(help="Project name or ID. Defaults to the profile's project.")] = None,
     as_json: AsJson = False,
 ) -> None:
-    """Let Shardlift know an existing cluster. Changes nothing there. Repeat it after nodes have come or gone."""
+    """Register an existing cluster with Shardlift, without changing it. Repeat this after adding or removing nodes."""
     if not url and compose is None:
-        raise UsageError("the URL is missing", field="URL", remedy="give the cluster's URL, or --compose DIRECTORY")
+        raise UsageError("the URL is missing", field="URL", remedy="specify the cluster's URL, or --compose DIRECTORY")
     hosts = host_access(ssh, sudo_password_file, here=here, compose=compose)
     access = access_of(
         url or "", user=user, password_file=password_file, api_key_file=api_key_file, token_file=token_file,
@@ -77,21 +77,22 @@ def adopt(
     cluster = found["cluster"]
     nodes = counted(len(cluster["nodes"]), "node")
     sheet = Sheet(stdout())
-    sheet.headline("ok", f"Shardlift knows {name} now: {nodes} with {release_of(cluster)}. Nothing was changed there.")
+    sheet.headline("ok", f"Adopted {name}: {nodes} running {release_of(cluster)}. The cluster was not changed.")
     if hosts["ssh"] is None:
         sheet.text(
-            "Without --ssh, --here or --compose, you do the work on the hosts: upgrade it with --by-hand.", indent=2
+            "Without --ssh, --here or --compose, Shardlift has no host access. Upgrade with --by-hand.", indent=2
         )
     check = command("shardlift check {}", name if project is None else cluster["cluster_id"])
-    sheet.text("See whether it can be upgraded:").command(check).print()
+    sheet.text("Check whether it can be upgraded:").command(check).print()
     reached = found.get("reached", len(cluster["nodes"]) - len(found["silent"]))  # an older server does not say it
     if reached <= 1 < len(cluster["nodes"]):
         say(
-            f"only one address answers, and nobody can see the cluster while its node is down: "
-            f"repeat this with the URLs of several nodes ({', '.join(found['silent'])} do not answer at their own)"
+            "only one address responds, so Shardlift cannot monitor the cluster while that node is down: repeat this "
+            f"command with the URLs of several nodes (no response from {', '.join(found['silent'])} at their own "
+            "addresses)"
         )
     if with_comma := [node["name"] for node in cluster["nodes"] if "," in node["name"]]:
-        say(f"the node {with_comma[0]!r} has a comma in its name: clients of the CSS API will take it for two nodes")
+        say(f"the node name {with_comma[0]!r} contains a comma: CSS API clients will treat it as two nodes")
 
 
 def inspect(
@@ -99,14 +100,14 @@ def inspect(
     cluster: Annotated[
         str,
         typer.Argument(
-            help="Name or id of a cluster that you adopted with --ssh, --here or --compose.",
+            help="Name or ID of a cluster that was adopted with --ssh, --here or --compose.",
             autocompletion=cluster_names,
         ),
     ],
     *,
     as_json: AsJson = False,
 ) -> None:
-    """Report how the engine is installed on each host. Changes nothing but the hosts' package indexes."""
+    """Report how the engine is installed on each host. Only refreshes the hosts' package indexes."""
     hosts = client_of(context).get("clusters", cluster, "hosts")
     if as_json:
         print_json(hosts)
@@ -121,7 +122,7 @@ def inspect(
         print_fields({
             "node": name,
             "engine": f"{host['package']} {host['version']} in {host['home']} ({host['kind']}, {host['state']}{held})",
-            "offered": "Shardlift sends the archive" if host["kind"] == "archive" else offered,
+            "offered": "Shardlift uploads the archive" if host["kind"] == "archive" else offered,
             "java": f"{host['java_version']} in {host['java']}",
             "free": free,
             "certificates": ", ".join(f"{file} until {_day(end_s)}" for file, end_s in host["certificates"].items()),
@@ -129,27 +130,32 @@ def inspect(
             "drop-ins": ", ".join(host["drop_ins"]) or "none",
             "extra plugins": ", ".join(host["extra_plugins"]) or "none",
             "interferes": ", ".join(host["interferes"]) or "nothing",
-            "clock": f"{host['ahead_s']:+} s from this machine's" if host["ahead_s"] else "right",
+            "clock": f"{host['ahead_s']:+} s offset from this machine" if host["ahead_s"] else "right",
         })  # fmt: skip
-    say(f"next: `{command('shardlift check {} --to IMAGE', cluster)}` says what of this prevents an upgrade")
+    say(
+        f"next: run `{command('shardlift check {} --to IMAGE', cluster)}` to see whether any of this prevents an "
+        "upgrade"
+    )
 
 
 def _day(end_s: float | None) -> str:
-    return "an unknown day" if end_s is None else f"{datetime.fromtimestamp(end_s, UTC):%Y-%m-%d}"
+    return "an unknown date" if end_s is None else f"{datetime.fromtimestamp(end_s, UTC):%Y-%m-%d}"
 
 
 def forget(
     context: typer.Context,
-    cluster: Annotated[str, typer.Argument(help="Name or id of the adopted cluster.", autocompletion=cluster_names)],
+    cluster: Annotated[str, typer.Argument(help="Name or ID of the adopted cluster.", autocompletion=cluster_names)],
     *,
-    force: Annotated[bool, typer.Option("--force", help="Also if settings are not restored yet.")] = False,
+    force: Annotated[
+        bool, typer.Option("--force", help="Forget it even if settings have not been restored yet.")
+    ] = False,
     as_json: AsJson = False,
 ) -> None:
-    """Forget an adopted cluster with its login and its tasks. The cluster itself goes on as it is."""
+    """Remove an adopted cluster from Shardlift, with its credentials and tasks. The cluster itself keeps running."""
     client = client_of(context)
     found = client.get("clusters", cluster, states=False)
     client.delete("adoptions", found["cluster_id"], force=force)
     if as_json:
         print_json({"cluster_id": found["cluster_id"], "name": found["name"], "forgotten": True})
     else:
-        say(f"forgot {found['name']}; the cluster goes on as it is")
+        say(f"forgot {found['name']}; the cluster itself was not changed")

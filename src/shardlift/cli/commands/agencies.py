@@ -12,7 +12,7 @@ from shardlift.cli.display.output import AsJson, answer, print_json, print_table
 
 app = typer.Typer(no_args_is_help=True)
 
-Name = Annotated[str, typer.Argument(help="Name of the agency: letters, digits, - and _.")]
+Name = Annotated[str, typer.Argument(help="Agency name: letters, digits, - and _.")]
 
 
 @app.command("create")
@@ -20,12 +20,12 @@ def create(
     context: typer.Context,
     name: Name,
     allow: Annotated[
-        list[str], typer.Option(help="What the agency allows: upgrade, az_migrate, replace or restart. Repeatable.")
+        list[str], typer.Option(help="Action to allow: upgrade, az_migrate, replace or restart. Repeatable.")
     ],
     project: Project = None,
     as_json: AsJson = False,
 ) -> None:
-    """Create an agency. Once a project has one, each CSS request must name an agency that allows it."""
+    """Create an agency. Once a project has one, every CSS request must specify an agency that allows it."""
     body = {"name": name, "actions": allow}
     agencies = client_of(context).post("agencies", body=body, project=project)["agencies"]
     made = next(agency for agency in agencies if agency["name"] == name)
@@ -34,18 +34,18 @@ def create(
     else:
         answer(f"The agency {made['name']} allows {', '.join(made['actions'])}.")
     if len(agencies) == 1:
-        say("this is the first agency of the project: from now on, each CSS request must name an agency that allows it")
+        say("this is the project's first agency: from now on, every CSS request must specify an agency that allows it")
 
 
 @app.command("list")
 def list_(context: typer.Context, project: Project = None, as_json: AsJson = False) -> None:
-    """List the agencies of a project."""
+    """List a project's agencies."""
     found = client_of(context).get("agencies", project=project)
     if as_json:
         print_json(found)
     else:
         rows = [(agency["name"], ", ".join(agency["actions"])) for agency in found["agencies"]]
-        print_table(["NAME", "ALLOWS"], rows, empty="no agency yet, so requests may name any")
+        print_table(["NAME", "ALLOWS"], rows, empty="no agencies yet, so requests can specify any name")
 
 
 @app.command("delete")
@@ -55,6 +55,6 @@ def delete(context: typer.Context, name: Name, project: Project = None, as_json:
     if as_json:
         print_json({"name": name, "status": "deleted"})
     else:
-        answer(f"The agency {name} is deleted.")
+        answer(f"Deleted the agency {name}.")
     if not left["agencies"]:
-        say("this was the last agency of the project: from now on, requests may name any")
+        say("this was the project's last agency: from now on, requests can specify any name")

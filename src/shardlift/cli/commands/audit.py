@@ -26,10 +26,10 @@ _ID_SHOWN = 8  # commands take the start of an id
 def list_(
     context: typer.Context,
     project: Project = None,
-    limit: Annotated[int, typer.Option(min=1, max=1000, help="How many records.")] = 100,
+    limit: Annotated[int, typer.Option(min=1, max=1000, help="Number of records.")] = 100,
     as_json: AsJson = False,
 ) -> None:
-    """List requested changes, accepted or refused, and refused sign-ins, newest first. By default of all projects."""
+    """List requested changes, accepted or rejected, and failed sign-ins, newest first. Defaults to all projects."""
     client = client_of(context)
     found = client.get("audit", project=project, limit=limit)
     if as_json:
@@ -49,31 +49,31 @@ def list_(
         for row in found["records"]
     ]
     columns = ["AT", "WHO", "ADDRESS", "ACTION", "OF", "TASK", "OUTCOME"]
-    print_table(columns, rows, empty="nothing is recorded yet", drop=["ADDRESS", "TASK"])
+    print_table(columns, rows, empty="no records yet", drop=["ADDRESS", "TASK"])
 
 
 @app.command("verify")
 def verify(
     context: typer.Context,
     files: Annotated[
-        list[Path] | None, typer.Argument(metavar="[FILE]...", help="Exported files, the oldest first; also .gz.")
+        list[Path] | None, typer.Argument(metavar="[FILE]...", help="Exported files, oldest first. May be gzipped.")
     ] = None,
     as_json: AsJson = False,
 ) -> None:
-    """Check whether records were changed, removed or inserted. By default in the database."""
+    """Check whether audit records were modified, removed or inserted. Checks the database by default."""
     if files:
         from shardlift.store.audit_chain import verify_lines  # noqa: PLC0415 - slow to import
 
         found = asdict(verify_lines(_lines(files)))
         if not found["records"] and not found["problem"]:
             raise UsageError(
-                f"no record in {', '.join(map(str, files))}",
-                remedy="name files that SHARDLIFT_AUDIT_FILE or a syslog server has written",
+                f"no records in {', '.join(map(str, files))}",
+                remedy="specify files written through SHARDLIFT_AUDIT_FILE or by a syslog server",
             )
     else:
         found = client_of(context).get("audit", "verification")
     if found["problem"]:
-        fit = f"the {found['records']} records before it fit" if found["records"] else "it is the first record"
+        fit = f"the {found['records']} records before it are valid" if found["records"] else "it is the first record"
         raise ShardliftError(
             f"{found['problem']}; {fit}",
             field="record",
@@ -82,15 +82,15 @@ def verify(
         )
     if found.get("undigested"):  # missing in the answers of older servers
         say(
-            f"{found['undigested']} records have no digest, so nobody can check them. Either an older version of"
-            " Shardlift wrote them beside a newer one, or someone has inserted them"
+            f"{found['undigested']} records have no digest, so they cannot be verified. Either an older version of "
+            "Shardlift wrote them alongside a newer one, or they were inserted"
         )
     if as_json:
         print_json(found)
     elif found["records"]:
-        answer(f"all {found['records']} records fit their digests; the newest is record {found['newest_id']}")
+        answer(f"all {found['records']} records match their digests; the latest is record {found['newest_id']}")
     else:
-        say("nothing is recorded yet")
+        say("no records yet")
 
 
 def _lines(files: Sequence[Path]) -> Iterator[str]:
@@ -100,12 +100,12 @@ def _lines(files: Sequence[Path]) -> Iterator[str]:
             with opened(file, "rt", encoding="utf-8", errors="replace") as source:
                 while line := source.readline(TEXT_MAX_BYTES):
                     if len(line) == TEXT_MAX_BYTES:
-                        raise OSError(f"it has a line of more than {TEXT_MAX_BYTES} characters")  # noqa: TRY301
+                        raise OSError(f"it has a line longer than {TEXT_MAX_BYTES} characters")  # noqa: TRY301
                     yield line
         except (OSError, EOFError) as error:
             raise UsageError(
                 f"cannot read {file}: {getattr(error, 'strerror', None) or error}",
                 field="FILE",
                 value=str(file),
-                remedy="name a file that SHARDLIFT_AUDIT_FILE or a syslog server has written",
+                remedy="specify a file written through SHARDLIFT_AUDIT_FILE or by a syslog server",
             ) from None

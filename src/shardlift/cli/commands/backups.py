@@ -29,10 +29,12 @@ class Kind(StrEnum):
 @home.command("copy")
 def copy(
     context: typer.Context,
-    to: Annotated[Kind, typer.Option(help="Where the database goes. SHARDLIFT_DATABASE_URL names the other side.")],
+    to: Annotated[
+        Kind, typer.Option(help="Target database type. SHARDLIFT_DATABASE_URL specifies the PostgreSQL side.")
+    ],
     as_json: AsJson = False,
 ) -> None:
-    """Move the database of this home to PostgreSQL or back, and compare every row. No server may run meanwhile."""
+    """Move the database to PostgreSQL or back to SQLite, and verify every row. Stop all servers first."""
     from shardlift.config.settings import load_settings  # noqa: PLC0415 - as above
     from shardlift.service.home.backups import copy_to_postgresql, copy_to_sqlite  # noqa: PLC0415 - slow to import
 
@@ -40,30 +42,33 @@ def copy(
     settings = load_settings()
     if to is Kind.POSTGRESQL:
         rows = copy_to_postgresql(settings)
-        following = "keep SHARDLIFT_DATABASE_URL set for each server and each command from now on"
+        following = "keep SHARDLIFT_DATABASE_URL set for all servers and commands"
         old = f"the old file is still in {settings.home}, as shardlift.db.copied-*"
     else:
         rows = copy_to_sqlite(settings)
-        following = "unset SHARDLIFT_DATABASE_URL for each server and each command now"
-        old = "the old database stays in PostgreSQL, and Shardlift refuses to use it"
+        following = "unset SHARDLIFT_DATABASE_URL for all servers and commands"
+        old = "the old database remains in PostgreSQL, but Shardlift will not use it"
     if as_json:
         print_json({"home": str(settings.home), "database": str(to), "rows": rows})
-    say(f"Shardlift has copied {rows} rows, and all are equal. Next: {following}.\n{old}; delete it when you like")
+    say(f"Copied and verified {rows} rows. Next: {following}.\n{old}; you can delete it at any time")
 
 
 def backup(
     context: typer.Context,
-    file: Annotated[Path, typer.Argument(help="The new file.")],
+    file: Annotated[Path, typer.Argument(help="Backup file to create.")],
     as_json: AsJson = False,
 ) -> None:
-    """Write the database, the master key and the profile of this home into one file. A server may run meanwhile."""
+    """Back up the database, the master key and the profile to one file. A server may be running."""
     from shardlift.config.settings import load_settings  # noqa: PLC0415 - as above
     from shardlift.service.home.backups import back_up  # noqa: PLC0415 - slow to import
 
     refuse_url(context)
     settings = load_settings()
     if not settings.home.is_dir():
-        raise UsageError(f"there is no home {settings.home}", remedy="set SHARDLIFT_HOME to the home that you mean")
+        raise UsageError(
+            f"the state directory {settings.home} does not exist",
+            remedy="set SHARDLIFT_HOME to the correct state directory",
+        )
     with as_owner(settings.home):
         made, rows = back_up(settings)
     with made:
@@ -71,15 +76,18 @@ def backup(
         size = made.tell()
     if as_json:
         print_json({"file": str(file), "bytes": size, "rows": rows})
-    say(f"{file} has the master key, too. Keep it secret: with it, anyone can use all keys and logins of this home")
+    say(
+        f"{file} includes the master key. Keep it secret: anyone who has it can use all keys and credentials in this "
+        "state directory"
+    )
 
 
 def restore(
     context: typer.Context,
-    file: Annotated[Path, typer.Argument(help="A file that `shardlift backup` has made.")],
+    file: Annotated[Path, typer.Argument(help="A file created by `shardlift backup`.")],
     as_json: AsJson = False,
 ) -> None:
-    """Restore a backup into an empty home. Tasks that were running are paused until you resume or abort them."""
+    """Restore a backup into an empty state directory. Running tasks are paused until you resume or abort them."""
     from shardlift.config.settings import load_settings  # noqa: PLC0415 - as above
     from shardlift.service.home.backups import restore  # noqa: PLC0415 - slow to import
 
@@ -88,16 +96,16 @@ def restore(
     try:
         source = file.open("rb")  # now, because this process may continue as the user that owns the home
     except OSError as error:
-        raise _unusable(file, error, "name a file that `shardlift backup` has made, and that you can read") from None
+        raise _unusable(file, error, "specify a readable file created by `shardlift backup`") from None
     with source:
         restored = restore(settings, source)
     if as_json:
         print_json({"home": str(settings.home), "rows": restored.rows, "paused": list(restored.paused)})
-    say(f"{settings.home} has the data of the backup: {restored.rows} rows. Now start the server")
+    say(f"Restored {restored.rows} rows into {settings.home}. Now start the server")
     if restored.paused:
         say(
-            "these tasks were running at the time of the backup, and are paused now. Compare each with its cluster,"
-            " then resume or abort it:\n"
+            "these tasks were running when the backup was taken, and are now paused. Check each one against its "
+            "cluster, then resume or abort it:\n"
             + "\n".join(command("shardlift task show {}", task_id) for task_id in restored.paused)
         )
 
@@ -114,7 +122,7 @@ def _write(made: IO[bytes], file: Path) -> None:
                 os.ftruncate(sink.fileno(), 0)  # nobody may take a part for a backup
                 raise
     except OSError as error:
-        raise _unusable(file, error, "name a new file in a folder that has space and that you can write to") from None
+        raise _unusable(file, error, "specify a new file in a writable directory with enough free space") from None
 
 
 def _unusable(file: Path, error: OSError, remedy: str) -> UsageError:

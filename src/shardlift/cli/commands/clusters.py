@@ -34,14 +34,14 @@ _LIST_PAGE = 1000
 _HOSTS = {
     "local": "this machine",
     "sim": "simulated",
-    "ssh": "Shardlift works on them over SSH",
-    "here": "this machine, through sudo",
+    "ssh": "managed over SSH",
+    "here": "this machine, using sudo",
     "compose": "Docker Compose on this machine",
     "compose-ssh": "Docker Compose over SSH",
-    "adopted": "you or your program work on them",
+    "adopted": "managed by you or your script",
 }
 
-Project = Annotated[str | None, typer.Option(help="Project, by name or id; by default the profile's.")]
+Project = Annotated[str | None, typer.Option(help="Project name or ID. Defaults to the profile's project.")]
 
 app.command("hook")(hook)
 app.command("adopt")(adopt)
@@ -54,21 +54,19 @@ def create(
     context: typer.Context,
     name: Annotated[str, typer.Argument(help="Name of the new cluster.")],
     *,
-    image: Annotated[str, typer.Option(help="`opensearch:2.19.4`, a name or an id.")],
-    nodes: Annotated[int, typer.Option(help="Number of data nodes. They are master-eligible too.")] = 3,
+    image: Annotated[str, typer.Option(help="Image, such as `opensearch:2.19.4`, or its name or ID.")],
+    nodes: Annotated[int, typer.Option(help="Number of data nodes. They are also master-eligible.")] = 3,
     roles: Annotated[
         str | None, typer.Option(help="Nodes by role, instead of --nodes: `data=3,master=3,cold=2,client=1`.")
     ] = None,
-    zones: Annotated[
-        str, typer.Option(help="Zones, such as `a,b,c`. Shardlift spreads the nodes evenly over them.")
-    ] = "zone-a",
-    strategy: Annotated[Strategy, typer.Option(help="Upgrade strategy, unless a request names another one.")] = (
-        Strategy.AUTO
-    ),
+    zones: Annotated[str, typer.Option(help="Zones, such as `a,b,c`. Nodes are spread evenly across them.")] = "zone-a",
+    strategy: Annotated[Strategy, typer.Option(help="Default upgrade strategy for the cluster.")] = (Strategy.AUTO),
     driver: Annotated[
         str, typer.Option(help="`local` for real nodes on this machine, `sim` for simulated ones.")
     ] = "local",
-    heap_mib: Annotated[str | None, typer.Option(help="Heap of each node, in MiB or such as 2g.")] = None,
+    heap_mib: Annotated[
+        str | None, typer.Option(help="Heap size of each node, in MiB or with a unit, such as 2g.")
+    ] = None,
     data: Data = None,
     indices: Indices = None,
     replicas: Replicas = None,
@@ -76,7 +74,7 @@ def create(
     project: Project = None,
     as_json: AsJson = False,
 ) -> None:
-    """Create a cluster, and wait until all nodes have joined and its health is green."""
+    """Create a cluster, and wait until all nodes have joined and it is green."""
     counts = {InstanceType.ESS: nodes} if roles is None else counts_of(roles)
     body = {
         "name": name,
@@ -96,9 +94,11 @@ def create(
         return
     kind = "node" if kind_of(cluster["driver"]).real else "simulated node"
     sheet = Sheet(stdout())
-    sheet.headline("ok", f"{cluster['name']} runs {release_of(cluster)} on {counted(len(cluster['nodes']), kind)}.")
+    sheet.headline(
+        "ok", f"{cluster['name']} is running {release_of(cluster)} on {counted(len(cluster['nodes']), kind)}."
+    )
     show_it = command("shardlift cluster show {}", name if project is None else made["cluster_id"])
-    sheet.text("See its nodes and their addresses:").command(show_it).print()
+    sheet.text("Show its nodes and their addresses:").command(show_it).print()
 
 
 @app.command("role")
@@ -106,14 +106,15 @@ def role(
     engine: Annotated[EngineKind, typer.Argument(help="Engine of the existing cluster.")],
     *,
     upgrade: Annotated[
-        bool, typer.Option("--upgrade", help="Also the rights for upgrades, rollbacks and restores.")
+        bool, typer.Option("--upgrade", help="Include the permissions for upgrades, rollbacks and restores.")
     ] = False,
     compare: Annotated[
-        bool, typer.Option("--compare", help="Also the right to read documents, for the samples of a comparison.")
+        bool,
+        typer.Option("--compare", help="Include the permission to read documents, which `compare` needs for samples."),
     ] = False,
     as_json: AsJson = False,
 ) -> None:
-    """Print the smallest role with which `shardlift check URL` can read a secured cluster, ready to paste."""
+    """Print the minimal role that `shardlift check URL` needs on a secured cluster, ready to paste."""
     from shardlift.engine.roles import comparison_role, restore_role, role_of, way_back_role  # noqa: PLC0415 - slow
 
     found = role_of(engine, upgrades=upgrade)
@@ -133,16 +134,19 @@ def role(
         sys.stdout.write(f"{request(put_role, name)}\n{json.dumps(body, indent=2)}\n\n")
     sys.stdout.write(f"{put_user}\n{json.dumps({'password': 'CHOOSE-ONE', key: [*roles]})}\n")
     if further is not None:
-        say("only restores and rollbacks need the role shardlift_way_back, which may also write documents")
+        say("the role shardlift_way_back is only needed for restores and rollbacks, and can also write documents")
     if upgrade:
-        say("only snapshots and restores need the role shardlift_restore, which may also change and delete indices")
+        say(
+            "the role shardlift_restore is only needed for snapshots and restores, and can also modify and delete "
+            "indices"
+        )
     if upgrade and not compare:
-        say("without a snapshot, `shardlift compare` must also read documents: --compare adds that role")
+        say("without a snapshot, `shardlift compare` also needs to read documents: --compare adds that role")
 
 
 @app.command("list")
 def list_(context: typer.Context, project: Project = None, as_json: AsJson = False) -> None:
-    """List all clusters, the most urgent first, or with --project those of one project."""
+    """List all clusters, most urgent first. Use --project to list only one project's clusters."""
     # The server waits a moment for silent clusters, once for each page.
     clusters = client_of(context).all("clusters", page_size=_LIST_PAGE, project=project, states=True)
     if as_json:
@@ -156,7 +160,9 @@ def list_(context: typer.Context, project: Project = None, as_json: AsJson = Fal
         for one in clusters
     ]  # fmt: skip
     columns = ["NAME", *["ID"] * twins, "VERSION", "NODES", "NOW"]
-    print_table(columns, rows, empty="no cluster yet; `shardlift cluster adopt` adds one", drop=("NODES", "VERSION"))
+    print_table(
+        columns, rows, empty="no clusters yet; add one with `shardlift cluster adopt`", drop=("NODES", "VERSION")
+    )
 
 
 def _now(cluster: Document) -> Document:
@@ -165,7 +171,7 @@ def _now(cluster: Document) -> Document:
 
 @app.command("show")
 def show(context: typer.Context, cluster: ClusterRef, project: Project = None, as_json: AsJson = False) -> None:
-    """Show a cluster, with the process of each node and the version that the node reports."""
+    """Show a cluster, with each node's process and reported version."""
     client = client_of(context)
     _show(client, client.get("clusters", cluster, project=project), as_json=as_json)
 
@@ -174,11 +180,11 @@ def show(context: typer.Context, cluster: ClusterRef, project: Project = None, a
 def delete(
     context: typer.Context,
     cluster: ClusterRef,
-    yes: Annotated[bool, typer.Option("--yes", help="Delete the cluster without a question.")] = False,
+    yes: Annotated[bool, typer.Option("--yes", help="Delete the cluster without prompting for confirmation.")] = False,
     project: Project = None,
     as_json: AsJson = False,
 ) -> None:
-    """Stop the nodes of a cluster and delete all their data. Refused while a task runs on the cluster."""
+    """Stop a cluster's nodes and delete all their data. Not allowed while a task is running."""
     client = client_of(context)
     found = client.get("clusters", cluster, project=project, states=False)
     if not yes and (at_terminal() or kind_of(found["driver"]).real):  # a simulated cluster has no data to lose
@@ -187,7 +193,7 @@ def delete(
     if as_json:
         print_json({"cluster_id": found["cluster_id"], "name": found["name"], "deleted": True})
     else:
-        say(f"deleted cluster {found['name']} with its data")
+        say(f"deleted cluster {found['name']} and its data")
 
 
 def _may_delete(cluster: Document) -> None:
@@ -195,10 +201,10 @@ def _may_delete(cluster: Document) -> None:
     name = cluster["name"]
     if cluster["busy_with"] is not None:
         raise BusyError(
-            f"cluster {name} cannot be deleted: a task runs on it",
+            f"cluster {name} cannot be deleted: a task is running",
             field="cluster",
             value=name,
-            remedy=f"`{command('shardlift task list {}', name)}` shows the task; wait for its end, or abort it",
+            remedy=f"wait for the task or abort it; `{command('shardlift task list {}', name)}` shows it",
         )
     confirm_name(
         name,
@@ -215,10 +221,10 @@ def counts_of(text: str) -> dict[InstanceType, int]:
         kind = types_of(role)
         if kind not in ROLES.values() or not number.isdecimal() or kind in counts:
             raise UsageError(
-                f"{part!r} is not a role with a number, or the role is there twice",
+                f"{part!r} is not in the form ROLE=NUMBER, or repeats a role",
                 field="--roles",
                 value=text,
-                remedy=f"give each role once, such as data=3,master=3; the roles are {', '.join(ROLES)}",
+                remedy=f"specify each role once, such as data=3,master=3; the roles are {', '.join(ROLES)}",
             )
         counts[InstanceType(kind)] = int(number)
     return counts
@@ -252,7 +258,7 @@ def _show(client: Client, cluster: Document, *, as_json: bool) -> None:
     here = cluster["driver"] == "local"  # elsewhere, the number of a process helps nobody
     rows = [
         (node["name"], node["url"], node["zone"], main_roles(node["roles"]) if node["roles"] else "",
-         node["pid"] if here and node["pid"] else None, node["version"] or "no answer")
+         node["pid"] if here and node["pid"] else None, node["version"] or "no response")
         for node in (*cluster["nodes"], *spares)
     ]  # fmt: skip
     if summary:

@@ -29,29 +29,32 @@ def compare(
     context: typer.Context,
     cluster: ClusterRef,
     *,
-    to: Annotated[str, typer.Option("--to", help="The release that is to give the same answers, such as 3.4.0.")],
+    to: Annotated[str, typer.Option("--to", help="Version to compare with, such as 3.4.0.")],
     indices: Annotated[
-        list[str] | None, typer.Option("--indices", help="Names or patterns. By default, one index of each shape.")
+        list[str] | None,
+        typer.Option("--indices", help="Index names or patterns. Defaults to one index of each shape."),
     ] = None,
     queries: Annotated[
-        Path | None, typer.Option("--queries", help="Your searches: a slow log, console or curl requests, or JSON.")
+        Path | None,
+        typer.Option("--queries", help="File with your searches: a slow log, console or curl requests, or JSON."),
     ] = None,
     fail_on: Annotated[
         list[str] | None,
         typer.Option(
             "--fail-on",
-            help="Findings that exit with code 3: application (or its parts file, captured, objects, documents), "
+            help="Findings that cause exit code 3: application (or its parts: file, captured, objects, documents), "
             "generated, scores, warnings.",
         ),
     ] = None,
     listen: Annotated[
-        str | None, typer.Option("--listen", help="Catch searches so long. By default, while the sandbox starts.")
+        str | None,
+        typer.Option("--listen", help="How long to capture live searches. By default, while the sandbox starts."),
     ] = None,
-    on: Annotated[str | None, typer.Option("--on", help="Node whose host gets the sandbox.")] = None,
+    on: Annotated[str | None, typer.Option("--on", help="Node whose host runs the sandbox.")] = None,
     show_values: Annotated[
-        bool, typer.Option("--show-values", help="Show values of documents and queries, also in the report.")
+        bool, typer.Option("--show-values", help="Show document and query values, including in the report.")
     ] = False,
-    report: Annotated[Path | None, typer.Option("--report", help="Also write the verdict to this HTML file.")] = None,
+    report: Annotated[Path | None, typer.Option("--report", help="Also write the result to this HTML file.")] = None,
     as_json: AsJson = False,
 ) -> None:
     """Check whether your application gets the same results from a new version. The cluster is only read.
@@ -70,7 +73,12 @@ def compare(
     }
     body |= {"fail_on": _selectors(fail_on)} if fail_on else {}  # an older server rejects unknown fields
     if report is not None and not report.absolute().parent.is_dir():
-        raise UsageError(f"{report.parent} is no folder", field="--report", value=str(report), remedy="name another")
+        raise UsageError(
+            f"{report.parent} is not a directory",
+            field="--report",
+            value=str(report),
+            remedy="specify a file in an existing directory",
+        )
     body |= {} if queries is None else read_query_file(queries)
     client = client_of(context)
     cluster_id = client.get("clusters", cluster, states=False)["cluster_id"]
@@ -86,7 +94,7 @@ def compare(
     else:
         comparison_sheet(found).print()
     if show_values and not all(one["example"] for one in found["differences"]):
-        say("there are no values, because another process has done the work; compare again to see them")
+        say("values are unavailable because another process ran the comparison; run it again to see them")
     if report is not None:
         save(client.get(*address, "report", values=show_values)["html"], report, "--report")
     if not _has_passed(found):
@@ -97,7 +105,7 @@ def _follow(client: Client, operation: Document) -> None:
     try:
         finished(client, operation)
     except KeyboardInterrupt:
-        say("ending the comparison, and deleting its sandbox ...")
+        say("stopping the comparison and deleting its sandbox ...")
         client.delete("operations", operation["operation_id"])
         raise
 
@@ -136,14 +144,14 @@ def comparison_sheet(found: Document) -> Sheet:
         sheet.fields({**one["places"], "Example": shown.get("request", one["shape"]), **answers}, indent=_INDENT)
         sheet.text(one["remedy"], indent=_INDENT)
     if generated:
-        sheet.blank().text("Engine changes that only generated queries show", style="bold")
+        sheet.blank().text("Engine changes found only by generated queries", style="bold")
     for one in generated:
         shown = one["example"] or one
         sheet.text(one["title"], lead=Text("- "), indent=2)
         if one["example"]:
             sheet.fields({"Example": shown["request"], old: shown["old"], new: shown["new"]}, indent=_INDENT)
     if generated:
-        sheet.text("--report and --json have an example and a remedy for each.", indent=2)
+        sheet.text("Use --report or --json for an example and a remedy for each.", indent=2)
     sheet.blank().fields(facts_of(summary))
     if not passed and state == "warn" and not found.get("gate"):
         sheet.blank().text("Generated queries cause exit code 3. To ignore them, add --fail-on application.")

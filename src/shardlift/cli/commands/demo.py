@@ -16,16 +16,18 @@ def demo(
     context: typer.Context,
     *,
     source: Annotated[str, typer.Option("--from", help="Image that the cluster starts with.")] = "opensearch:2.19.4",
-    target: Annotated[str, typer.Option("--to", help="The image to upgrade to.")] = "opensearch:3.4.0",
+    target: Annotated[str, typer.Option("--to", help="Image to upgrade to.")] = "opensearch:3.4.0",
     nodes: Annotated[int, typer.Option(min=3, max=20, help="Number of nodes. Each needs about 1 GiB of memory.")] = 3,
-    docs: Annotated[int, typer.Option(min=1, max=10_000_000, help="Documents to load before the upgrade.")] = 40_000,
+    docs: Annotated[
+        int, typer.Option(min=1, max=10_000_000, help="Number of documents to load before the upgrade.")
+    ] = 40_000,
     strategy: Annotated[
         Strategy, typer.Option(help="Upgrade strategy. The demo uses the CSS API, where `auto` means `drain`.")
     ] = Strategy.DRAIN,
-    keep: Annotated[bool, typer.Option("--keep", help="Keep the cluster and its home afterwards.")] = False,
+    keep: Annotated[bool, typer.Option("--keep", help="Keep the cluster and its state directory afterwards.")] = False,
     as_json: AsJson = False,
 ) -> None:
-    """Start a real cluster, upgrade it under load, prove that no data was lost, and clean up."""
+    """Start a real cluster, upgrade it under load, verify that no data was lost, and clean up."""
     from shardlift.demo.run import DemoOptions, run_demo  # noqa: PLC0415 - slow to import
     from shardlift.text.logs import configure_logs  # noqa: PLC0415 - as above
 

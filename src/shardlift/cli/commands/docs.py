@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import tomllib
 from pathlib import Path
 from typing import Annotated
 
@@ -13,13 +14,14 @@ from shardlift.cli.display.output import AsJson, print_json, print_table, say, s
 from shardlift.errors import NotFoundError
 
 _PACKAGE = Path(__file__).parents[2]
+_DIRECTORY = _PACKAGE / "docs" if (_PACKAGE / "docs").is_dir() else _PACKAGE.parents[1] / "docs"  # in a checkout
 _HEADING = re.compile(r"(#+) (.+)")
 _COMMENT = re.compile(r"^<!-- .* -->\n*", re.MULTILINE)  # they mark the generated lists
 
 
 def docs(
     page: Annotated[
-        str | None, typer.Argument(help="Page, or a section of it: `production#backup-and-restore`.")
+        str | None, typer.Argument(help="Page or section, such as `production#backup-and-restore`.")
     ] = None,
     *,
     as_json: AsJson = False,
@@ -31,8 +33,8 @@ def docs(
         if as_json:
             print_json({"pages": [{"page": name, "title": title} for name, title in titles.items()]})
         else:
-            print_table(("PAGE", "TITLE"), titles.items(), empty="this installation has no documents")
-            say("`shardlift docs PAGE` shows one")
+            print_table(("PAGE", "TITLE"), titles.items(), empty="this installation does not include the manual")
+            say("Show a page with `shardlift docs PAGE`")
         return
     text = find(known, page)
     if as_json:
@@ -45,21 +47,23 @@ def docs(
 
 def pages() -> dict[str, str]:
     """Return the text of each page by its name, such as `rules/disk_room`."""
-    folder, files = _PACKAGE / "docs", {}
-    if not folder.is_dir():  # a checkout has them beside `src`
-        folder, files = _PACKAGE.parents[1] / "docs", {"changelog": _PACKAGE.parents[1] / "CHANGELOG.md"}
-    files |= {str(path.relative_to(folder).with_suffix("")): path for path in folder.rglob("*.md")}
+    files = {str(path.relative_to(_DIRECTORY).with_suffix("")): path for path in _DIRECTORY.rglob("*.md")}
+    files.setdefault("changelog", _DIRECTORY.parent / "CHANGELOG.md")
     return {name: path.read_text("utf-8") for name, path in sorted(files.items())}
 
 
 def find(known: dict[str, str], page: str) -> str:
     """Return a page, or its section behind `#`. Raises NotFoundError. `page` may be a path, such as `docs/page.md`."""
-    name, _, section = page.partition("#")
-    text = known.get(
-        name.removeprefix("../").removeprefix("docs/").removesuffix(".md").replace("CHANGELOG", "changelog")
-    )
+    path, mark, section = page.partition("#")
+    name = path.removeprefix("../").removeprefix("docs/").removesuffix(".md").replace("CHANGELOG", "changelog")
+    aliases = tomllib.loads((_DIRECTORY / "aliases.toml").read_text("utf-8"))
+    name = aliases.get(name, name)
+    name, _, section = aliases.get(f"{name}#{section}", f"{name}{mark}{section}").partition("#")
+    text = known.get(name)
     if text is None:
-        raise NotFoundError(f"there is no page {name}", field="page", value=page, remedy="`shardlift docs` lists all")
+        raise NotFoundError(
+            f"page {name} not found", field="page", value=page, remedy="`shardlift docs` lists all pages"
+        )
     if not section:
         return text.rstrip()
     found = headings(text)

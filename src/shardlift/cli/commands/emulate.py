@@ -28,28 +28,29 @@ _TERMINATED = 143  # what shells report after SIGTERM
 def emulate(
     context: typer.Context,
     *,
-    image: Annotated[str, typer.Option(help="Image of the nodes.")] = "opensearch:2.19.4",
-    nodes: Annotated[int, typer.Option(help="How many master-eligible data nodes; with --strict, two a zone.")] = 3,
+    image: Annotated[str, typer.Option(help="Image for the nodes.")] = "opensearch:2.19.4",
+    nodes: Annotated[int, typer.Option(help="Number of master-eligible data nodes. With --strict, two per zone.")] = 3,
     roles: Annotated[str | None, typer.Option(help="Instead of --nodes: `data=3,master=3,cold=2,client=1`.")] = None,
-    zones: Annotated[str, typer.Option(help="Zones of the nodes, in turn.")] = "zone-a,zone-b,zone-c",
-    strategy: Annotated[Strategy, typer.Option(help="Strategy of upgrades without their own.")] = (Strategy.DRAIN),
+    zones: Annotated[str, typer.Option(help="Zones, assigned to the nodes in turn.")] = "zone-a,zone-b,zone-c",
+    strategy: Annotated[Strategy, typer.Option(help="Default upgrade strategy.")] = (Strategy.DRAIN),
     data: Data = None,
     indices: Indices = None,
     replicas: Replicas = None,
     speed: Speed = None,
-    strict: Annotated[bool, typer.Option("--strict", help="Refuse all that CSS refuses.")] = False,
-    snapshot: Annotated[bool, typer.Option("--snapshot", help="Begin with a snapshot of all indices.")] = False,
+    strict: Annotated[bool, typer.Option("--strict", help="Reject every request that CSS rejects.")] = False,
+    snapshot: Annotated[bool, typer.Option("--snapshot", help="Start with a snapshot of all indices.")] = False,
     offer: Annotated[
-        list[str] | None, typer.Option(help="A further image, as `7.10.2_24.3.0_0910` or `NAME=ID`. Repeatable.")
+        list[str] | None,
+        typer.Option(help="An additional image, such as `7.10.2_24.3.0_0910` or `NAME=ID`. Repeatable."),
     ] = None,
     user: Annotated[str, typer.Option(help="User who can get a token from /v3/auth/tokens.")] = "emulated",
-    password: Annotated[str, typer.Option(help="Password of this user. By default, the secret key.")] = "",
+    password: Annotated[str, typer.Option(help="Password for this user. Defaults to the secret key.")] = "",
     host: Annotated[str, typer.Option(help="Address to listen on.")] = "127.0.0.1",
-    port: Annotated[int, typer.Option(min=0, max=65535, help="Port, 0 for any free one.")] = 0,
-    home: Annotated[Path | None, typer.Option(help="Folder that keeps everything for the next start.")] = None,
+    port: Annotated[int, typer.Option(min=0, max=65535, help="Port, or 0 for any free port.")] = 0,
+    home: Annotated[Path | None, typer.Option(help="State directory to keep between runs.")] = None,
     as_json: AsJson = False,
 ) -> None:
-    """Serve the CSS API with a simulated cluster until Ctrl-C, and print the settings for clients."""
+    """Serve the CSS API with a simulated cluster until Ctrl-C, and print the client settings."""
     from shardlift.background.loops import working  # noqa: PLC0415 - slow to import
     from shardlift.config.settings import load_settings  # noqa: PLC0415 - slow to import
     from shardlift.emulator import server  # noqa: PLC0415 - slow to import
@@ -87,8 +88,8 @@ def emulate(
         else:
             sys.stdout.write(ready.exports())
         sys.stdout.flush()
-        end = f"{home} keeps everything" if home else "everything is removed"
-        say(f"cluster {ready.cluster_name} is ready at {ready.url}; Ctrl-C ends the server, and {end}")
+        end = f"the state is kept in {home}" if home else "all state is deleted"
+        say(f"cluster {ready.cluster_name} is ready at {ready.url}; Ctrl-C stops the server, and {end}")
 
     signal.signal(signal.SIGTERM, _end)  # until the server listens, and handles it itself
     with nullcontext(home.absolute()) if home else temporary_home() as folder:

@@ -41,7 +41,7 @@ def facts(report: Document) -> dict[str, str]:
     if "indices" in report:
         indices, copies = counted(report["indices"], "index", "indices"), report["shards"]
         found["Cluster"] += f", {indices}, {counted(copies, 'shard copy', 'shard copies')}"
-    found["Runs"] = " and ".join(map(release_name, report["running"]))
+    found["Version"] = " and ".join(map(release_name, report["running"]))
     found |= facts_of(report.get("summary") or {})
     if "policy" in report:
         found |= policy_facts(report["policy"], (report["path"]["hops"][0] if report["path"] else report)["plan"])
@@ -51,10 +51,10 @@ def facts(report: Document) -> dict[str, str]:
 def by_heading(report: Document) -> dict[str, list[Document]]:
     """Return the findings under their headings. The steps of the verdict say which warnings a person must mind."""
     to_mind = {step["rule"] for step in (report.get("summary") or {}).get("steps", ())} if report["ok"] else set()
-    found: dict[str, list[Document]] = {"Fix first": [], "Mind on the hosts": [], "Good to know": []}
+    found: dict[str, list[Document]] = {"Blocking issues": [], "Host issues": [], "Warnings": []}
     for one in report["findings"]:
-        warning = "Mind on the hosts" if one["rule"] in to_mind else "Good to know"
-        found["Fix first" if one["severity"] == "block" else warning].append(one)
+        warning = "Host issues" if one["rule"] in to_mind else "Warnings"
+        found["Blocking issues" if one["severity"] == "block" else warning].append(one)
     return {title: findings for title, findings in found.items() if findings}
 
 

@@ -17,9 +17,9 @@ from shardlift.model.values import WrongValueError
 from shardlift.model.values.numbers import duration
 from shardlift.text.readable import counted
 
-app = typer.Typer(no_args_is_help=True, help="Faults of simulated clusters.")
+app = typer.Typer(no_args_is_help=True, help="Inject faults into simulated clusters.")
 
-ClusterRef = Annotated[str, typer.Argument(help="Name or id of a simulated cluster.", autocompletion=cluster_names)]
+ClusterRef = Annotated[str, typer.Argument(help="Name or ID of a simulated cluster.", autocompletion=cluster_names)]
 
 _QUIET = {"cluster_id", "added_at"}
 
@@ -28,20 +28,20 @@ _QUIET = {"cluster_id", "added_at"}
 def add(
     context: typer.Context,
     cluster: ClusterRef,
-    kind: Annotated[FaultKind, typer.Argument(help="What goes wrong.")],
+    kind: Annotated[FaultKind, typer.Argument(help="Type of fault.")],
     *,
-    node: Annotated[str | None, typer.Option(help="A node's name, its id, or its position: 1 is the first.")] = None,
+    node: Annotated[str | None, typer.Option(help="Node name, ID or position (starting at 1).")] = None,
     order: Annotated[int | None, typer.Option(help="step: the sub-step that fails, 0 to 12.")] = None,
     call: Annotated[str | None, typer.Option(help="call: a CSS operation, such as `upgrade_detail`.")] = None,
-    status: Annotated[int | None, typer.Option(help="call: its status, 400 to 599; 500 by default.")] = None,
-    code: Annotated[str | None, typer.Option(help="call: its error code, such as CSS.0011.")] = None,
-    body: Annotated[str | None, typer.Option(help="call: the whole body of its answer, JSON or any text.")] = None,
-    delay: Annotated[str | None, typer.Option(help="call: real time until its answer, such as 3s.")] = None,
-    cut: Annotated[bool, typer.Option("--cut", help="call: end the connection without an answer.")] = False,
-    factor: Annotated[float | None, typer.Option(help="slow: how many times slower.")] = None,
-    times: Annotated[int | None, typer.Option(help="How often it happens; step and call: 1 by default.")] = None,
+    status: Annotated[int | None, typer.Option(help="call: HTTP status, 400 to 599. Defaults to 500.")] = None,
+    code: Annotated[str | None, typer.Option(help="call: error code, such as CSS.0011.")] = None,
+    body: Annotated[str | None, typer.Option(help="call: complete response body, as JSON or text.")] = None,
+    delay: Annotated[str | None, typer.Option(help="call: delay before the response in real time, such as 3s.")] = None,
+    cut: Annotated[bool, typer.Option("--cut", help="call: close the connection without a response.")] = False,
+    factor: Annotated[float | None, typer.Option(help="slow: slowdown factor.")] = None,
+    times: Annotated[int | None, typer.Option(help="Number of occurrences. Defaults to 1 for step and call.")] = None,
     message: Annotated[str | None, typer.Option(help="step, call: the error message.")] = None,
-    lost: Annotated[bool, typer.Option("--lost", help="call: carry it out, and lose only its answer.")] = False,
+    lost: Annotated[bool, typer.Option("--lost", help="call: execute the request, but drop the response.")] = False,
     as_json: AsJson = False,
 ) -> None:
     """Add a fault to a simulated cluster."""
@@ -79,15 +79,15 @@ def list_(context: typer.Context, cluster: ClusterRef, as_json: AsJson = False) 
 def clear(
     context: typer.Context,
     cluster: ClusterRef,
-    fault: Annotated[str | None, typer.Argument(help="Id of the fault.")] = None,
+    fault: Annotated[str | None, typer.Argument(help="Fault ID.")] = None,
     *,
     every: Annotated[bool, typer.Option("--all", help="Clear all faults.")] = False,
     as_json: AsJson = False,
 ) -> None:
-    """End a fault, or all of them, and repair what they broke."""
+    """Clear one fault or all faults, and repair their effects."""
     if (fault is None) is not every:
         raise UsageError(
-            "give the id of a fault, or --all", field="fault", value=fault, remedy="`shardlift fault list` shows ids"
+            "specify a fault ID, or --all", field="fault", value=fault, remedy="`shardlift fault list` shows the IDs"
         )
     cleared = client_of(context, alone=True).delete("faults", *([fault] if fault else []), cluster=cluster)
     if not as_json:
@@ -117,4 +117,4 @@ def _print(found: Document, *, as_json: bool) -> None:
         [fault[name] for name in ("fault_id", "kind", "node", "order", "call", "status", "factor", "times")]
         for fault in found["faults"]
     ]
-    print_table(["ID", "KIND", "NODE", "ORDER", "CALL", "STATUS", "FACTOR", "TIMES"], rows, empty="no fault")
+    print_table(["ID", "KIND", "NODE", "ORDER", "CALL", "STATUS", "FACTOR", "TIMES"], rows, empty="no faults")

@@ -25,7 +25,7 @@ Others = Annotated[
     list[str] | None,
     typer.Argument(
         metavar="[CLUSTER]...",
-        help="Further clusters. Each begins once the one before it has succeeded.",
+        help="Additional clusters. Each one starts after the previous one has succeeded.",
         autocompletion=cluster_names,
         show_default=False,
     ),
@@ -45,7 +45,7 @@ def upgrade_group(
     if commands:
         raise UsageError(
             "--commands prints the upgrade of one cluster, without a snapshot",
-            remedy="name one cluster, and leave out --snapshot",
+            remedy="specify one cluster, and omit --snapshot",
         )
     client, body = session.client(), body | {"clusters": list(refs)}
     say(f"checking {some(refs)} ...")
@@ -71,19 +71,20 @@ def _ask(found: Document, *, reindex: bool, as_json: bool) -> None:
         _print(found)
     if not found["ok"]:
         stuck = [f"{one['name']}: {one['text']}" for one in found["clusters"] if not one["ok"]]
-        remedy = "`shardlift check CLUSTER --to VERSION` shows all findings of a cluster, with their remedies"
+        remedy = "`shardlift check CLUSTER --to VERSION` shows all of a cluster's findings and remedies"
         raise RefusedError(
-            f"no cluster has begun: {' '.join(stuck)}" if as_json else "nothing has begun", remedy=remedy
+            f"no upgrade was started: {' '.join(stuck)}" if as_json else "no upgrade was started", remedy=remedy
         )
     if any(hop["rebuild_first"] for one in found["clusters"] for hop in one["hops"]):
         say(
-            "Shardlift copies each old index into a new one, then deletes it. Until then, clients cannot write to it"
+            "Shardlift copies each old index into a new one, then deletes it. The index is read-only during the copy"
             if reindex
-            else "with --reindex, Shardlift rebuilds the old indices. Otherwise the upgrade waits there for you"
+            else "with --reindex, Shardlift rebuilds the old indices. Otherwise the upgrade waits for you to rebuild "
+            "them"
         )
-    if as_json or not at_terminal() or not typer.confirm("Run these hops one after the other?", err=True):
+    if as_json or not at_terminal() or not typer.confirm("Run these hops in order?", err=True):
         raise RefusedError(
-            "this needs an upgrade path of several hops; nothing was started", remedy="add --yes to run these hops"
+            "this requires an upgrade path of several hops; nothing was started", remedy="add --yes to run these hops"
         )
 
 

@@ -23,10 +23,13 @@ def hook(
     context: typer.Context,
     cluster: ClusterRef,
     *,
-    haproxy: Annotated[str | None, typer.Option(help="Runtime socket of HAProxy: its path, or HOST:PORT.")] = None,
-    backend: Annotated[list[str] | None, typer.Option(help="Backend of HAProxy. Repeatable.")] = None,
+    haproxy: Annotated[str | None, typer.Option(help="HAProxy runtime socket: a path, or HOST:PORT.")] = None,
+    backend: Annotated[list[str] | None, typer.Option(help="HAProxy backend. Repeatable.")] = None,
     command: Annotated[
-        str | None, typer.Option(help="Program to run, with {action}, {node}, {address} and {port}. No shell.")
+        str | None,
+        typer.Option(
+            help="Program to run without a shell, with the placeholders {action}, {node}, {address} and {port}."
+        ),
     ] = None,
     url: Annotated[
         str | None,
@@ -38,19 +41,22 @@ def hook(
         typer.Option(help="Headers for --url, as lines 'Name: value'. @FILE or @- reads them from a file or stdin."),
     ] = None,
     none: Annotated[bool, typer.Option("--none", help="Remove the hook.")] = False,
-    types: Annotated[str, typer.Option(help="Types of the nodes behind the load balancer.")] = _USUAL,
-    timeout: Annotated[str, typer.Option(help="Time limit of one call, in seconds or such as 1m.")] = "10",
+    types: Annotated[str, typer.Option(help="Node types that are behind the load balancer.")] = _USUAL,
+    timeout: Annotated[str, typer.Option(help="Timeout for each call, in seconds or with a unit, such as 1m.")] = "10",
     in_flight_timeout: Annotated[
-        str, typer.Option(help="Time limit for the requests that are in flight on the node, in seconds or such as 5m.")
+        str, typer.Option(help="Timeout for the node's in-flight requests, in seconds or with a unit, such as 5m.")
     ] = "60",
     leftovers: Annotated[
-        Leftovers, typer.Option(help="If requests are still in flight then: fail the task, or log it and continue.")
+        Leftovers,
+        typer.Option(
+            help="What to do if requests are still in flight after the timeout: fail the task, or log it and continue."
+        ),
     ] = Leftovers.FAIL,
     as_json: AsJson = False,
 ) -> None:
-    """Set the traffic hook of a cluster. Without options, show it.
+    """Set a cluster's traffic hook. Without options, show the current hook.
 
-    Everyone on this machine can read the arguments of a command. So put URLs and headers with secrets into a file.
+    Every user on this machine can see command-line arguments, so put URLs and headers that contain secrets in a file.
     """
     given = _one({"--haproxy": haproxy, "--command": command, "--url": url, "--none": none or None})
     _belongs("--backend", backend, "--haproxy", given)
@@ -77,11 +83,11 @@ def hook(
         }
         done = client.put("clusters", cluster, "hook", body=body)
     if done["left_out"]:
-        what = "add them again by hand" if none else "the new hook will add them again"
-        say(f"not in the load balancer now: {', '.join(done['left_out'])}; {what}")
+        what = "add them again manually" if none else "the new hook will add them again"
+        say(f"currently not in the load balancer: {', '.join(done['left_out'])}; {what}")
     if not none:
         say(
-            "tested: the load balancer knows every node"
+            "tested: every node is in the load balancer"
             if done["tried"]
             else "not tested: the first task that stops a node will call the hook"
         )
@@ -109,14 +115,14 @@ def _one(kinds: dict[str, object]) -> str | None:
         raise UsageError(
             f"{given[0]} and {given[1]} are different hooks",
             field=given[1],
-            remedy="a cluster has one hook: give one of these options",
+            remedy="a cluster can have only one hook: specify one of these options",
         )
     return given[0] if given else None
 
 
 def _belongs(name: str, value: list[str] | None, to: str, given: str | None) -> None:
     if value and given != to:
-        raise UsageError(f"{name} needs {to}", field=name, remedy="give both options, or neither")
+        raise UsageError(f"{name} requires {to}", field=name, remedy="specify both options, or neither")
 
 
 def _secret(option: str, given: list[str]) -> list[str]:
@@ -128,8 +134,8 @@ def _secret(option: str, given: list[str]) -> list[str]:
         else:
             values.append(one)
             say(
-                f"warning: everyone on this machine can read {option} in the process list; if it holds a secret, give"
-                f" it as `{option} @FILE`, or as `{option} @-` on standard input"
+                f"warning: every user on this machine can see {option} in the process list; if it contains a secret, "
+                f"use `{option} @FILE`, or `{option} @-` for standard input"
             )
     return values
 
@@ -144,10 +150,10 @@ def _lines(option: str, name: str) -> list[str]:
     found = [line.strip() for line in text.splitlines() if line.strip()]
     if not found or (option == "--url" and len(found) > 1):
         raise UsageError(
-            f"{name} has {len(found)} lines with text",
+            f"{name} has {len(found)} non-empty lines",
             field=option,
             value=f"@{name}",
-            remedy="give one URL" if option == "--url" else "give at least one line 'Name: value'",
+            remedy="specify one URL" if option == "--url" else "specify at least one line in the form 'Name: value'",
         )
     return found
 
@@ -157,6 +163,4 @@ def _types(text: str) -> tuple[InstanceType, ...]:
         return tuple(dict.fromkeys(InstanceType(one) for one in listed(types_of(text)) or ("",)))
     except ValueError:
         known = ", ".join(InstanceType)
-        raise UsageError(
-            "there is no such node type", field="--types", value=text, remedy=f"the types are {known}"
-        ) from None
+        raise UsageError("unknown node type", field="--types", value=text, remedy=f"the types are {known}") from None

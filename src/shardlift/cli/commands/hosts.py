@@ -22,7 +22,7 @@ app = typer.Typer(no_args_is_help=True)
 _SUDOERS = "/etc/sudoers.d/shardlift"
 
 
-Host = Annotated[str, typer.Argument(help="Name or address of the host, as Shardlift reaches it over SSH.")]
+Host = Annotated[str, typer.Argument(help="Name or address of the host, as used for SSH.")]
 
 
 @app.command("add")
@@ -31,23 +31,23 @@ def add(
     cluster: ClusterRef,
     host: Host,
     *,
-    zone: Annotated[str, typer.Option(help="The zone that the host is in.")],
+    zone: Annotated[str, typer.Option(help="Zone of the host.")],
     as_json: AsJson = False,
 ) -> None:
-    """Register a spare host of an adopted cluster. `migrate` and `replace --with` move nodes there."""
+    """Register a spare host for an adopted cluster. `migrate` and `replace --with` move nodes to spare hosts."""
     hosts = client_of(context).put("clusters", cluster, "spare-hosts", host, body={"zone": zone})
     _print_spare_hosts(hosts, as_json=as_json)
 
 
 @app.command("list")
 def list_hosts(context: typer.Context, cluster: ClusterRef, *, as_json: AsJson = False) -> None:
-    """List the spare hosts of a cluster."""
+    """List a cluster's spare hosts."""
     _print_spare_hosts(client_of(context).get("clusters", cluster, "spare-hosts"), as_json=as_json)
 
 
 @app.command("remove")
 def remove(context: typer.Context, cluster: ClusterRef, host: Host, *, as_json: AsJson = False) -> None:
-    """Forget a spare host. Changes nothing there."""
+    """Forget a spare host, without changing it."""
     _print_spare_hosts(client_of(context).delete("clusters", cluster, "spare-hosts", host), as_json=as_json)
 
 
@@ -61,13 +61,13 @@ def _print_spare_hosts(hosts: Mapping[str, str], *, as_json: bool) -> None:
 @app.command()
 def sudoers(
     *,
-    user: Annotated[str, typer.Option(help="The user that Shardlift logs in as.")] = "ops",
+    user: Annotated[str, typer.Option(help="SSH user that Shardlift logs in as.")] = "ops",
     as_json: AsJson = False,
 ) -> None:
-    """Print the one sudoers line that Shardlift needs on each host, and how to install it."""
+    """Print the sudoers line that Shardlift needs on each host, and the commands to install it."""
     if not re.fullmatch(r"[A-Za-z_][A-Za-z0-9_.-]*", user):
         raise UsageError(
-            f"{user!r} is not the name of a user", field="user", value=user, remedy="name a user such as ops"
+            f"{user!r} is not a valid user name", field="user", value=user, remedy="specify a user such as ops"
         )
     line = f"{user} ALL=(root) NOPASSWD: {AGENT}"
     commands = (
@@ -77,9 +77,9 @@ def sudoers(
     if as_json:
         print_json({"line": line, "commands": commands})
         return
-    typer.echo("# This line is as good as root, because the agent installs packages.")
+    typer.echo("# This line is equivalent to root access, because the agent installs packages.")
     typer.echo(f"# Protect the SSH key of {user}.")
-    typer.echo("# Run these commands for each HOST, as a user who may use sudo there:")
+    typer.echo("# Run these commands for each HOST, as a user with sudo permissions on it:")
     for line_of_shell in commands:
         typer.echo(f"#   {line_of_shell}")
     typer.echo(f"# Only if sudo requires a terminal, also add: Defaults:{user} !requiretty")
@@ -88,7 +88,7 @@ def sudoers(
 
 @app.command("agent")
 def agent_program(*, as_json: AsJson = False) -> None:
-    """Print the host agent: the one program that Shardlift runs as root on a host."""
+    """Print the host agent, the only program that Shardlift runs as root on a host."""
     if as_json:
         print_json({"path": AGENT, "sha256": agent.digest(), "program": agent.program().decode()})
     else:

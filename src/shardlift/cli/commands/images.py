@@ -19,7 +19,7 @@ app = typer.Typer(no_args_is_help=True)
 
 @app.command("list")
 def list_(context: typer.Context, as_json: AsJson = False) -> None:
-    """List all images, the most recommended first."""
+    """List all images, most recommended first."""
     found = client_of(context).get("images")
     if as_json:
         print_json(found)
@@ -37,16 +37,16 @@ def list_(context: typer.Context, as_json: AsJson = False) -> None:
         for one in found["images"]
     ]
     columns = ["IMAGE", "RELEASED", "NAME", "JAVA", "SIZE", "PULLED"]
-    print_table(columns, rows, empty="the catalogue is empty", drop=["JAVA", "SIZE"])
+    print_table(columns, rows, empty="the catalog is empty", drop=["JAVA", "SIZE"])
 
 
 @app.command("pull")
 def pull(
     context: typer.Context,
-    image: Annotated[str, typer.Argument(help="`opensearch:2.19.4`, a name or an id.")],
+    image: Annotated[str, typer.Argument(help="Image, such as `opensearch:2.19.4`, or its name or ID.")],
     as_json: AsJson = False,
 ) -> None:
-    """Download the archive of an image, unless it is there already, and verify its digest."""
+    """Download an image's archive if it is not cached, and verify its digest."""
     client = client_of(context)
     finished(client, client.post("images", image, "pull"))
     _show(client.get("images", image), as_json=as_json)
@@ -61,23 +61,25 @@ def add(
             help="Engine archive (.zip, .tar.gz), a .toml file that describes one, or a package or plugin for hosts."
         ),
     ],
-    description: Annotated[str | None, typer.Option(help="Description, one line.")] = None,
+    description: Annotated[str | None, typer.Option(help="One-line description.")] = None,
     as_json: AsJson = False,
 ) -> None:
-    """Add an image of your own to the catalogue, or a package or plugin to the image that it belongs to."""
+    """Add your own image to the catalog, or add a package or plugin to its image."""
     added = client_of(context).post("images", body={"file": str(file.absolute()), "description": description})
     _show(added, as_json=as_json)
 
 
 @app.command("refresh")
 def refresh(context: typer.Context, as_json: AsJson = False) -> None:
-    """Report releases that are newer than those of the catalogue. Changes nothing."""
+    """Report releases that are newer than those in the catalog. Makes no changes."""
     found = client_of(context).post("images", "refresh")
     if as_json:
         print_json(found)
         return
     print_table(
-        ["NEW RELEASE"], [(release,) for release in found["releases"]], empty="the Maven repository lists nothing newer"
+        ["NEW RELEASE"],
+        [(release,) for release in found["releases"]],
+        empty="the Maven repository lists no newer releases",
     )
     if found["releases"]:
         say("to add one, download its archive, then run `shardlift image add FILE`")

@@ -19,26 +19,28 @@ from shardlift.text.readable import duration, moment
 app = typer.Typer(no_args_is_help=True)
 master = typer.Typer(no_args_is_help=True)
 
-Ak = Annotated[str, typer.Argument(help="The key's AK, as `key list` shows it.")]
+Ak = Annotated[str, typer.Argument(help="Access key ID (AK), as shown by `key list`.")]
 _DAY_S = 24 * 3600
 
 
 @app.command("create")
 def create(
     context: typer.Context,
-    name: Annotated[str, typer.Option(help="What the key is for.")] = "",
-    viewer: Annotated[bool, typer.Option("--viewer", help="The key may only look, as a dashboard does.")] = False,
+    name: Annotated[str, typer.Option(help="Purpose of the key.")] = "",
+    viewer: Annotated[
+        bool, typer.Option("--viewer", help="Create a read-only key, for example for a dashboard.")
+    ] = False,
     project: Project = None,
     as_json: AsJson = False,
 ) -> None:
-    """Create another key for a project. Shardlift shows its secrets only once."""
+    """Create an additional key for a project. Its secrets are shown only once."""
     body = {"name": name, **({"viewer": True} if viewer else {})}  # an older server refuses this field
     print_made(context, client_of(context).post("keys", body=body, project=project), as_json=as_json)
 
 
 @app.command("list")
 def list_(context: typer.Context, project: Project = None, as_json: AsJson = False) -> None:
-    """List all keys without their secrets, or with --project those of one project."""
+    """List all keys, without their secrets. Use --project to list only one project's keys."""
     found = client_of(context).get("keys", project=project)
     if as_json:
         print_json(found)
@@ -54,7 +56,7 @@ def list_(context: typer.Context, project: Project = None, as_json: AsJson = Fal
         for one in found["keys"]
     ]
     columns = ["AK", "NAME", "PROJECT", "RIGHTS", "CREATED", "LAST USED", "OLD SECRET UNTIL"]
-    print_table(columns, rows, empty="no key", drop=["CREATED", "LAST USED"])
+    print_table(columns, rows, empty="no keys", drop=["CREATED", "LAST USED"])
 
 
 @app.command("rotate")
@@ -63,12 +65,15 @@ def rotate(
     ak: Ak,
     overlap_s: Annotated[
         str,
-        typer.Option(help="For how long the old secret and token stay valid, such as 2h. 0 ends them now."),
+        typer.Option(help="How long the old secret and token stay valid, such as 2h. 0 revokes them immediately."),
     ] = str(_DAY_S),
     project: Project = None,
     as_json: AsJson = False,
 ) -> None:
-    """Give a key a new secret and token, and show them once. Only the previous ones stay valid for a while."""
+    """Generate a new secret and token for a key, and show them once.
+
+    The previous ones stay valid for a limited time.
+    """
     try:
         kept_s = math.ceil(lifetime(overlap_s))
     except WrongValueError as error:
@@ -86,32 +91,32 @@ def rotate(
 def revoke(
     context: typer.Context,
     ak: Ak,
-    last: Annotated[bool, typer.Option("--last", help="Revoke it even if it is the last key of the project.")] = False,
+    last: Annotated[bool, typer.Option("--last", help="Revoke it even if it is the project's last key.")] = False,
     project: Project = None,
     as_json: AsJson = False,
 ) -> None:
-    """Revoke a key at once. The last key of a project needs --last, because then nobody can use the API for it."""
+    """Revoke a key immediately. A project's last key requires --last, because its API cannot be used without a key."""
     gone = client_of(context).delete("keys", ak, last=last, project=project)
     if as_json:
         print_json({"ak": gone["ak"], "project_id": gone["project_id"], "status": "revoked"})
     else:
-        answer(f"The key {gone['ak']} of project {gone['project']} is revoked.")
+        answer(f"Revoked the key {gone['ak']} of project {gone['project']}.")
     profile = stored_credentials(session_of(context).folder)
     if profile is not None and profile.ak == ak:
-        say("the profile of this home used this key, so `shardlift credentials` shows a key that is no longer valid")
+        say("the profile in this state directory used this key, so `shardlift credentials` now shows an invalid key")
 
 
 @master.command("show")
 def show_master(context: typer.Context, as_json: AsJson = False) -> None:
-    """Show where the master key is, its id, and how many secrets it decrypts."""
+    """Show the master key's location and ID, and how many secrets it decrypts."""
     _print(client_of(context).get("masterkey"), as_json=as_json)
 
 
 @master.command("rotate")
 def rotate_master(context: typer.Context, as_json: AsJson = False) -> None:
-    """Create a new master key and encrypt every secret with it. A server may run meanwhile."""
+    """Create a new master key and re-encrypt every secret with it. A server may be running."""
     _print(client_of(context).post("masterkey", "rotate"), as_json=as_json)
-    say("older backups of the database need the old master key: keep the key with them, or delete them")
+    say("older database backups need the old master key: keep the key with them, or delete them")
 
 
 def print_made(context: typer.Context, made: Document, *, as_json: bool) -> None:
@@ -119,9 +124,9 @@ def print_made(context: typer.Context, made: Document, *, as_json: bool) -> None
     _print(made, as_json=as_json)
     profile = stored_credentials(session_of(context).folder)
     if profile is not None and profile.sk == made["sk"]:
-        say("the profile of this home has these secrets")
+        say("these secrets are saved in the profile in this state directory")
     else:
-        say("Shardlift cannot show these secrets again: save them now")
+        say("save these secrets now: Shardlift cannot show them again")
 
 
 def _print(document: Document, *, as_json: bool) -> None:

@@ -31,18 +31,18 @@ from shardlift.model.finding import NAMES_KNOWN
 from shardlift.model.values import listed
 from shardlift.text.readable import some
 
-DryRun = Annotated[bool, typer.Option("--check", help="Only run all checks and the dry run. Changes nothing.")]
+DryRun = Annotated[bool, typer.Option("--check", help="Only run the checks and the dry run. Makes no changes.")]
 
 
 def migrate(
     context: typer.Context,
     cluster: ClusterRef,
     *,
-    source: Annotated[str, typer.Option("--from", help="Zone that the nodes are in.")],
-    target: Annotated[
-        str, typer.Option("--to", help="New zone. With several (a,b,c), Shardlift spreads the nodes evenly.")
-    ],
-    inst_type: Annotated[str, typer.Option("--type", help="all, data (ess), cold, client or master.")] = "all",
+    source: Annotated[str, typer.Option("--from", help="Current zone of the nodes.")],
+    target: Annotated[str, typer.Option("--to", help="New zone. With several (a,b,c), the nodes are spread evenly.")],
+    inst_type: Annotated[
+        str, typer.Option("--type", help="Node type: all, data (ess), cold, client or master.")
+    ] = "all",
     gate: Gate = None,
     window: Window = None,
     by_hand: ByHand = False,
@@ -52,32 +52,33 @@ def migrate(
     _: Verbose = False,
     as_json: AsJson = False,
 ) -> None:
-    """Move nodes to another zone, or spread them over several, one by one and with their data.
+    """Move nodes and their data to a different zone, or spread them across several zones, one node at a time.
 
-    Nodes of an adopted cluster move to its spare hosts there: see `shardlift host add`.
+    The nodes of an adopted cluster move to its spare hosts in that zone. See `shardlift host add`.
     """
     policy = policy_body(canary=None, gate=gate, window=window, by_hand=by_hand, host_command=host_command)
     body = {"source": source, "target": target, "inst_type": types_of(inst_type), "policy": policy}
     if not check:  # the check has a finding
         nodes = client_of(context).get("clusters", cluster, states=False)["nodes"]
         if new := [zone for zone in listed(target) if all(node["zone"] != zone for node in nodes)]:
-            say(f"warning: no node of {cluster} is in the zone {some(new)} yet")
+            say(f"warning: {cluster} has no nodes in zone {some(new)} yet")
     _begin(context, cluster, "migrate", body, check=check, watch=watch, as_json=as_json)
 
 
 def replace(
     context: typer.Context,
     cluster: ClusterRef,
-    node: Annotated[str, typer.Argument(help="Name or id of the node.")],
+    node: Annotated[str, typer.Argument(help="Node name or ID.")],
     *,
     no_migrate_data: Annotated[
         bool,
         typer.Option(
-            "--no-migrate-data", help="Do not move its data first. The new node gets copies from other nodes."
+            "--no-migrate-data",
+            help="Do not evacuate the node first. The new node recovers its shards from other nodes.",
         ),
     ] = False,
     host: Annotated[
-        str, typer.Option("--with", help="Another host for the node. Its address changes; id and name stay.")
+        str, typer.Option("--with", help="New host for the node. Its address changes, but it keeps its ID and name.")
     ] = "",
     gate: Gate = None,
     window: Window = None,
@@ -88,7 +89,7 @@ def replace(
     _: Verbose = False,
     as_json: AsJson = False,
 ) -> None:
-    """Replace a node by a new one of the same name. For a dead node, add --no-migrate-data."""
+    """Replace a node with a new one of the same name. For a dead node, add --no-migrate-data."""
     policy = policy_body(canary=None, gate=gate, window=window, by_hand=by_hand, host_command=host_command)
     body = {"node": node, "migrate_data": not no_migrate_data, "host": host, "policy": policy}
     _begin(context, cluster, "replace", body, check=check, watch=watch, as_json=as_json)
@@ -98,18 +99,24 @@ def restart(
     context: typer.Context,
     cluster: ClusterRef,
     *,
-    node: Annotated[list[str] | None, typer.Option("--node", help="Only this node, by name or id. Repeatable.")] = None,
-    zone: Annotated[str | None, typer.Option("--zone", help="Only the nodes of these zones (a,b).")] = None,
-    inst_type: Annotated[str | None, typer.Option("--type", help="Only these roles, such as data,master.")] = None,
+    node: Annotated[
+        list[str] | None, typer.Option("--node", help="Restart only this node, by name or ID. Repeatable.")
+    ] = None,
+    zone: Annotated[str | None, typer.Option("--zone", help="Restart only the nodes in these zones (a,b).")] = None,
+    inst_type: Annotated[
+        str | None, typer.Option("--type", help="Restart only nodes with these roles, such as data,master.")
+    ] = None,
     reboot: Annotated[
-        bool, typer.Option("--reboot", help="Reboot each host while its node is away, after the script of --run.")
+        bool, typer.Option("--reboot", help="Reboot each host while its node is stopped, after the --run script.")
     ] = False,
     run: Annotated[
         Path | None,
-        typer.Option(help="Script that each host runs while its node is away, as the SSH user; for patches, say."),
+        typer.Option(
+            help="Script to run on each host as the SSH user while its node is stopped, for example to install patches."
+        ),
     ] = None,
     canary: Annotated[
-        bool, typer.Option("--canary", help="Restart one node first. It takes no shards until `task approve`.")
+        bool, typer.Option("--canary", help="Restart one node first. It receives no shards until `task approve`.")
     ] = False,
     downtime: Downtime = False,
     gate: Gate = None,
@@ -121,9 +128,9 @@ def restart(
     _: Verbose = False,
     as_json: AsJson = False,
 ) -> None:
-    """Restart nodes one by one, by default all. Copies without a replica move to other nodes first.
+    """Restart nodes one at a time, by default all of them. Shards without a replica are relocated first.
 
-    The next node begins when the cluster is stable again. If a script fails, its node starts again, and the task ends.
+    The next node starts when the cluster is stable again. If a script fails, its node is restarted, and the task ends.
     """
     given = {"node": ",".join(node or ()), "az": zone or "", "role": inst_type or ""}
     words = [(by, value) for by, value in given.items() if value]
@@ -132,7 +139,7 @@ def restart(
             "--node, --zone and --type cannot be combined",
             field="--" + {"az": "zone", "role": "type"}.get(words[1][0], words[1][0]),
             value=words[1][1],
-            remedy="give one of these options",
+            remedy="specify only one of these options",
         )
     by, value = words[0] if words else ("role", "all")
     value = types_of(value) if by == "role" else value

@@ -18,15 +18,17 @@ def open_page(
     context: typer.Context,
     *,
     share: Annotated[
-        bool, typer.Option("--share", help="Print a link for colleagues. For a week, it lets them look.")
+        bool, typer.Option("--share", help="Print a read-only link to share, valid for one week.")
     ] = False,
     as_json: AsJson = False,
 ) -> None:
-    """Open the page in your browser, signed in. Without a browser, this prints the link, which works once."""
+    """Open the web UI in your browser, signed in. Without a browser, print a single-use link."""
     session = session_of(context)
     client = session.client()
     if not session.served():
-        raise UsageError("no server runs on this home, and only a server has a page", remedy="run `shardlift serve`")
+        raise UsageError(
+            "the web UI requires a server, and none is running for this state directory", remedy="run `shardlift serve`"
+        )
     found = client.post("page-links", body={"person": user_name(), "shared": share})
     if as_json:
         print_json(found)
@@ -34,8 +36,8 @@ def open_page(
     typer.echo(found["url"])
     has_screen = bool(os.environ.get("DISPLAY") or os.environ.get("WAYLAND_DISPLAY"))
     if not share and has_screen and webbrowser.open(found["url"]):
-        say("your browser shows the page")
+        say("opened the web UI in your browser")
     elif not share:
-        say("open this link in a browser within ten minutes; it works once")
+        say("open this link in a browser within ten minutes; it can be used only once")
     elif found.get("only_here"):
-        say("this link works only on the server's machine; `shardlift docs page#other-machines` says what to do")
+        say("this link only works on the server itself; see `shardlift docs web-ui#remote-access`")

@@ -22,7 +22,7 @@ def create(
     name: Annotated[str, typer.Argument(help="Name of the new project.")],
     as_json: AsJson = False,
 ) -> None:
-    """Create a project with a key. Shardlift shows the key once. The first key becomes the profile of this home."""
+    """Create a project with a key, which is shown only once. The first key becomes the default profile."""
     print_made(context, client_of(context).post("projects", body={"name": name}), as_json=as_json)
 
 
@@ -34,11 +34,11 @@ def list_(context: typer.Context, as_json: AsJson = False) -> None:
         print_json(found)
     else:
         rows = [(project["name"], project["project_id"]) for project in found["projects"]]
-        print_table(["NAME", "ID"], rows, empty="no project yet; `shardlift serve` creates the first one")
+        print_table(["NAME", "ID"], rows, empty="no projects yet; `shardlift serve` creates the first one")
 
 
 def credentials(context: typer.Context, as_json: AsJson = False) -> None:
-    """Show the profile of this home: url, project_id, ak, sk and token."""
+    """Show the default profile: url, project_id, ak, sk and token."""
     refuse_url(context)
     home = session_of(context).folder
     found = stored_credentials(home)
@@ -52,4 +52,4 @@ def credentials(context: typer.Context, as_json: AsJson = False) -> None:
     else:
         print_fields(asdict(found))
     if own_server(home) is None:
-        say("no `shardlift serve` runs on this home, so nothing answers at this URL yet")
+        say("`shardlift serve` is not running for this state directory, so this URL does not respond yet")

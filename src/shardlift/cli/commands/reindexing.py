@@ -24,14 +24,16 @@ def reindex(
     context: typer.Context,
     cluster: ClusterRef,
     *,
-    image: Annotated[str, typer.Option("--for", help="Image that must open all indices: `elasticsearch:9.2.4`.")],
+    image: Annotated[
+        str, typer.Option("--for", help="Image that must be able to open all indices, such as `elasticsearch:9.2.4`.")
+    ],
     check: Annotated[bool, typer.Option("--check", help="Only show what would happen.")] = False,
-    yes: Annotated[bool, typer.Option("--yes", help="Begin without a question.")] = False,
+    yes: Annotated[bool, typer.Option("--yes", help="Start without prompting for confirmation.")] = False,
     as_json: AsJson = False,
 ) -> None:
-    """Rebuild the indices that a newer version cannot open. Ctrl-C ends the work and allows all writes again.
+    """Rebuild the indices that a newer version cannot open. Ctrl-C stops the rebuild and allows writes again.
 
-    The new indices have the same documents, mappings, settings and aliases, and the old names lead to them.
+    The new indices have the same documents, mappings, settings and aliases, and the old names become aliases for them.
     """
     client = client_of(context)
     plan = client.post("clusters", cluster, "reindex", "checks", body={"image": image})
@@ -42,7 +44,7 @@ def reindex(
         if not yes:
             old = count(len(plan["rebuilds"]), "old index", "old indices")
             again = command("shardlift reindex {} --for {} --yes", cluster, image)
-            confirm(f"Rebuild {old}?", f"this deletes {old} after copying", again)
+            confirm(f"Rebuild {old}?", f"this deletes {old} after copying them", again)
         cluster_id = client.get("clusters", cluster, states=False)["cluster_id"]
         with session_of(context).working(cluster_id, [JobKind.REINDEX]):
             _run(client, client.post("clusters", cluster, "reindex", body={"image": image}))
@@ -51,7 +53,7 @@ def reindex(
         print_json(plan | {"done": done})
     elif done:
         rebuilt = count(len(plan["rebuilds"]), "index", "indices")
-        Sheet(stderr()).headline("ok", f"Shardlift has rebuilt {rebuilt} of {cluster} for {image}.").print()
+        Sheet(stderr()).headline("ok", f"Rebuilt {rebuilt} of {cluster} for {image}.").print()
     if plan["findings"]:
         raise typer.Exit(RefusedError.exit_code)
 
@@ -60,9 +62,9 @@ def _run(client: Client, operation: Document) -> None:
     try:
         finished(client, operation)
     except KeyboardInterrupt:
-        say("ending the work, and allowing writes again ...")
+        say("stopping the rebuild and allowing writes again ...")
         client.delete("operations", operation["operation_id"])
-        say("finished indices stay. Run the command again for the others")
+        say("the indices that were already rebuilt are kept. Run the command again for the rest")
         raise
 
 
@@ -70,12 +72,12 @@ def _print(plan: Document, image: str) -> None:
     rows = [
         (
             one["index"],
-            one["new"] or "nothing: it has results of ended tasks",
+            one["new"] or "nothing: it contains the results of finished tasks",
             None if one["size_bytes"] is None else size(one["size_bytes"]),
-            "refused until the new index is complete" if one["blocks_writes"] else "not affected",
+            "blocked until the new index is complete" if one["blocks_writes"] else "not affected",
         )
         for one in plan["rebuilds"]
     ]
-    none = f"{image} can open all indices" if not plan["findings"] else "Shardlift can rebuild none of these indices:"
+    none = f"{image} can open all indices" if not plan["findings"] else "Shardlift cannot rebuild any of these indices:"
     print_table(["INDEX", "NEW INDEX", "SIZE", "WRITES"], rows, empty=none, drop=["SIZE"])
     print_findings(plan["findings"], console=stderr())

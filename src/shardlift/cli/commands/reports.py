@@ -10,9 +10,12 @@ from shardlift.errors import UsageError
 from shardlift.model import Window
 
 
-def save_task_report(client: Client, task: str, file: Path, *, as_json: bool) -> None:
+def save_task_report(client: Client, task: str, file: Path | None, *, as_json: bool) -> None:
     """Write the report that the page offers for the task."""
     found = client.get("tasks", task, "report")
+    if file is None:
+        cluster = client.get("tasks", found["task_id"], "status")["name"]
+        file = Path(f"{cluster}-{found['task_id'][:8]}.html")
     save(found.pop("html"), file, "FILE")
     if as_json:
         print_json(found | {"file": str(file)})
@@ -22,12 +25,12 @@ def policy_facts(policy: Document, plan: Document | None) -> dict[str, str]:
     """Return what a change request must say about a policy that the server has accepted. `plan`: None if blocked."""
     windows = [str(one) for typed in policy["windows"] for one in Window.all_of(typed)]
     found = {
-        "Maintenance window": " or ".join(windows) or "None: at any time",
+        "Maintenance window": " or ".join(windows) or "None (any time)",
         "Gates": ", ".join(f"{name}={limit}" for name, limit in (policy["gates"] or {}).items()) or "None",
     }
     if plan is not None:
         first = next((node["name"] for node in plan["batches"][0] if node["canary"]), None)
-        found["Canary"] = "None" if first is None else f"{first} goes first, and waits for an approval"
+        found["Canary"] = "None" if first is None else f"{first} goes first, and waits for approval"
     return found
 
 
@@ -40,6 +43,6 @@ def save(html: str, file: Path, field: str) -> None:
             f"{file} cannot be written: {error.strerror}",
             field=field,
             value=str(file),
-            remedy="name a file in a folder that you can write to",
+            remedy="specify a file in a writable directory",
         ) from None
-    say(f"the report is in {file}")
+    say(f"wrote the report to {file}")

@@ -16,19 +16,19 @@ if TYPE_CHECKING:  # at run time they are imported once the command runs
 
 def serve(
     context: typer.Context,
-    host: Annotated[str | None, typer.Option(help="Address to listen on, by default SHARDLIFT_HOST.")] = None,
-    port: Annotated[int | None, typer.Option(min=0, max=65535, help="Port, 0 for any free one.")] = None,
+    host: Annotated[str | None, typer.Option(help="Address to listen on. Defaults to SHARDLIFT_HOST.")] = None,
+    port: Annotated[int | None, typer.Option(min=0, max=65535, help="Port, or 0 for any free port.")] = None,
     *,
     tls_cert: Annotated[
         str | None,
-        typer.Option(help="PEM file with the certificate and its chain, by default SHARDLIFT_TLS_CERT_FILE."),
+        typer.Option(help="PEM file with the certificate and its chain. Defaults to SHARDLIFT_TLS_CERT_FILE."),
     ] = None,
     tls_key: Annotated[
-        str | None, typer.Option(help="PEM file with the private key, by default SHARDLIFT_TLS_KEY_FILE.")
+        str | None, typer.Option(help="PEM file with the private key. Defaults to SHARDLIFT_TLS_KEY_FILE.")
     ] = None,
     as_json: AsJson = False,
 ) -> None:
-    """Serve the API and run all tasks, until Ctrl-C. The first start creates a project with a key."""
+    """Serve the API and the web UI, and run tasks until Ctrl-C. The first start creates a project with a key."""
     from shardlift.config.settings import load_settings  # noqa: PLC0415 - as above
     from shardlift.emulator.faults import create_app_with_faults  # noqa: PLC0415 - slow to import
     from shardlift.server.serve import run  # noqa: PLC0415 - as above
@@ -42,7 +42,8 @@ def serve(
 
     async def readied(service: Service, url: str) -> None:
         _remark(
-            f"Shardlift serves {service.settings.home} at {url}. Ctrl-C stops it; the next start continues its tasks."
+            f"Shardlift is serving {service.settings.home} at {url}. Press Ctrl-C to stop; its tasks continue at the "
+            "next start."
         )
 
     code = run(settings, readied=readied, make_app=create_app_with_faults)
@@ -52,7 +53,10 @@ def serve(
 
 
 def worker(context: typer.Context, *, as_json: AsJson = False) -> None:
-    """Run tasks beside the servers of the same database, until Ctrl-C. Others continue what it leaves."""
+    """Run tasks alongside the servers that share a database, until Ctrl-C.
+
+    Other processes take over unfinished tasks.
+    """
     from shardlift.config.settings import load_settings  # noqa: PLC0415 - as above
     from shardlift.server.worker import run_worker  # noqa: PLC0415 - as above
     from shardlift.text.logs import configure_logs  # noqa: PLC0415 - slow to import
@@ -61,7 +65,10 @@ def worker(context: typer.Context, *, as_json: AsJson = False) -> None:
     configure_logs(as_json=not sys.stderr.isatty())
     settings = load_settings()
     place = f" for the site {settings.site}" if settings.site else ""
-    code = run_worker(settings, lambda: _remark(f"Shardlift works{place}. Ctrl-C stops it; others continue its tasks."))
+    code = run_worker(
+        settings,
+        lambda: _remark(f"The worker is running{place}. Press Ctrl-C to stop; other processes take over its tasks."),
+    )
     if as_json:
         print_json({"home": str(settings.home), "status": "stopped"})
     raise typer.Exit(code)

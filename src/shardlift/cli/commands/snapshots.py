@@ -35,13 +35,17 @@ def create(
     context: typer.Context,
     cluster: ClusterRef,
     *,
-    name: Annotated[str | None, typer.Option(help="Name of the snapshot. By default it contains the time.")] = None,
-    indices: Annotated[str, typer.Option(help="Indices, such as books,logs-*. By default all.")] = "",
-    description: Annotated[str, typer.Option(help="Up to 256 characters.")] = "",
-    no_wait: Annotated[bool, typer.Option("--no-wait", help="Return while the snapshot runs.")] = False,
+    name: Annotated[str | None, typer.Option(help="Snapshot name. Defaults to a name with the current time.")] = None,
+    indices: Annotated[str, typer.Option(help="Indices, such as books,logs-*. Defaults to all.")] = "",
+    description: Annotated[str, typer.Option(help="Description, up to 256 characters.")] = "",
+    no_wait: Annotated[
+        bool, typer.Option("--no-wait", help="Return without waiting for the snapshot to finish.")
+    ] = False,
     as_json: AsJson = False,
 ) -> None:
-    """Take a snapshot and wait for its end. Exit code 1 if it failed, lacks shards or is unsafe after a rollback."""
+    """Take a snapshot and wait for it to finish. Exits with code 1 if it fails, is incomplete or is unsafe after a
+    rollback.
+    """
     client = client_of(context)
     called = name or f"snapshot-{datetime.now(UTC):%Y%m%d-%H%M%S}"
     body = {"name": called, "description": description, "indices": indices}
@@ -61,7 +65,7 @@ def create(
 
 @app.command("list")
 def list_(context: typer.Context, cluster: ClusterRef, as_json: AsJson = False) -> None:
-    """List the snapshots of a cluster, newest first, and how its restores stand."""
+    """List a cluster's snapshots, newest first, and the status of its restores."""
     client, restores = client_of(context), None
     found = client.get("clusters", cluster, "snapshots")
     with suppress(ShardliftError):  # an older server has none
@@ -70,7 +74,7 @@ def list_(context: typer.Context, cluster: ClusterRef, as_json: AsJson = False) 
         print_json(found | {"restores": restores})
         return
     rows = [(one["name"], moment(one["started_at"]), len(one["indices"]), _state(one)) for one in found["snapshots"]]
-    empty = f"no snapshots: `{command('shardlift snapshot create {}', cluster)}` takes one"
+    empty = f"no snapshots yet; take one with `{command('shardlift snapshot create {}', cluster)}`"
     print_table(["NAME", "STARTED", "INDICES", "STATE"], rows, empty=empty, drop=("INDICES",))
     print_standings(cluster, restores or [])
 
@@ -79,11 +83,13 @@ def list_(context: typer.Context, cluster: ClusterRef, as_json: AsJson = False) 
 def restore(
     context: typer.Context,
     cluster: ClusterRef,
-    snapshot: Annotated[str, typer.Argument(help="Name or id of the snapshot.")],
+    snapshot: Annotated[str, typer.Argument(help="Snapshot name or ID.")],
     *,
-    into: Annotated[str, typer.Option(help="Another cluster of the project that has the repository.")] = "",
-    indices: Annotated[str, typer.Option(help="Indices and data streams, such as '*,-logs-*'. By default all.")] = "",
-    rename: Annotated[str, typer.Option(help="New names, such as 'restored-*'. The star is the old name.")] = "",
+    into: Annotated[str, typer.Option(help="A different cluster in the project that has the same repository.")] = "",
+    indices: Annotated[str, typer.Option(help="Indices and data streams, such as '*,-logs-*'. Defaults to all.")] = "",
+    rename: Annotated[
+        str, typer.Option(help="New names, such as 'restored-*'. The asterisk stands for the old name.")
+    ] = "",
     replace: Annotated[
         bool, typer.Option("--replace", help="Overwrite existing indices, after a safety snapshot.")
     ] = False,
@@ -92,10 +98,12 @@ def restore(
     ] = False,
     feature_states: Annotated[str, typer.Option(help="Elasticsearch feature states to replace, such as kibana.")] = "",
     yes: Annotated[bool, typer.Option("--yes", help="Replace without prompting for confirmation.")] = False,
-    no_wait: Annotated[bool, typer.Option("--no-wait", help="Return while the restore runs.")] = False,
+    no_wait: Annotated[
+        bool, typer.Option("--no-wait", help="Return without waiting for the restore to finish.")
+    ] = False,
     as_json: AsJson = False,
 ) -> None:
-    """Restore indices, with the aliases, templates, pipelines and scripts that are missing. Exit code 1 if it fails."""
+    """Restore indices, and any missing aliases, templates, pipelines and scripts. Exits with code 1 if it fails."""
     client, path = client_of(context), ("clusters", cluster, "snapshots", snapshot, "restore")
     options = {"replace": replace, "global_state": global_state, "feature_states": feature_states}
     body: Document = {"into": into, "indices": indices, "rename": rename}
@@ -113,12 +121,12 @@ def restore(
         words = None if no_wait else followed(client, begun)
     except KeyboardInterrupt:
         shows = command("shardlift snapshot list {}", begun["cluster"])
-        say(f"the engine continues the restore; `{shows}` shows how it stands")
+        say(f"the restore continues in the cluster; `{shows}` shows its status")
         raise typer.Exit(_INTERRUPTED) from None
     except EngineError as error:
         if "security" not in begun.get("feature_states", ()):
             raise
-        say(f"warning: {error.message}. The snapshot may lack Shardlift's account: create it again")
+        say(f"warning: {error.message}. The snapshot may not contain Shardlift's account: create it again")
         words = None
     if as_json:
         status = "RUNNING" if words is None else _ENDS[words.state]
@@ -133,7 +141,7 @@ def restore(
 def delete(
     context: typer.Context,
     cluster: ClusterRef,
-    snapshot: Annotated[str, typer.Argument(help="Name or id of the snapshot.")],
+    snapshot: Annotated[str, typer.Argument(help="Snapshot name or ID.")],
     as_json: AsJson = False,
 ) -> None:
     """Delete a snapshot. If it is still running, stop it first."""
@@ -141,12 +149,14 @@ def delete(
     if as_json:
         print_json({"snapshot": snapshot, "status": "deleted"})
     else:
-        Sheet(stdout()).headline("ok", f"The snapshot {snapshot} is deleted.").print()
+        Sheet(stdout()).headline("ok", f"Deleted the snapshot {snapshot}.").print()
 
 
 @app.command("rotate")
 def rotate(context: typer.Context, cluster: ClusterRef, as_json: AsJson = False) -> None:
-    """Point repositories at an empty subdirectory after a rollback, so that new snapshots restore. Deletes nothing."""
+    """Point repositories at an empty subdirectory after a rollback, so that new snapshots can be restored. Deletes
+    nothing.
+    """
     result = client_of(context).post("clusters", cluster, "repositories", "rotate")
     if as_json:
         print_json(result)
@@ -184,7 +194,9 @@ def _found(wanted: Document, listed: list[Document]) -> Document:
     for one in listed:
         if one["snapshot_id"] == wanted["snapshot_id"]:
             return one
-    raise NotFoundError(f"another client deleted snapshot {wanted['name']} while it ran", remedy="take another one")
+    raise NotFoundError(
+        f"another client deleted snapshot {wanted['name']} while it was running", remedy="take a new snapshot"
+    )
 
 
 def _answer(snapshot: Document, cluster: str) -> None:
@@ -195,13 +207,13 @@ def _answer(snapshot: Document, cluster: str) -> None:
         sheet.text("It may reuse files from a rolled-back upgrade. Rotate the repository, then take a new snapshot:")
         sheet.command(command("shardlift snapshot rotate {}", cluster))
     elif state == SnapshotState.RUNNING:
-        sheet.headline("running", f"The engine takes the snapshot {name} of {indices}.")
-        sheet.text("See whether it is complete:").command(command("shardlift snapshot list {}", cluster))
+        sheet.headline("running", f"Taking the snapshot {name} of {indices}.")
+        sheet.text("Check its progress:").command(command("shardlift snapshot list {}", cluster))
     elif state == SnapshotState.SUCCESS:
         sheet.headline("ok", f"The snapshot {name} is complete, with {indices}.")
     else:
-        sheet.headline("trouble", f"The snapshot {name} is not complete: {_state(snapshot)}.")
-        sheet.text("See whether the cluster lacks shards:").command(command("shardlift status {}", cluster))
+        sheet.headline("trouble", f"The snapshot {name} is incomplete: {_state(snapshot)}.")
+        sheet.text("Check the cluster for missing shards:").command(command("shardlift status {}", cluster))
     sheet.print()
 
 

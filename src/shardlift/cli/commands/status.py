@@ -16,14 +16,14 @@ from shardlift.text.printed import command
 def status(
     context: typer.Context,
     cluster: Annotated[
-        str | None, typer.Argument(help="Name or id of a cluster. By default all.", autocompletion=cluster_names)
+        str | None, typer.Argument(help="Cluster name or ID. Defaults to all clusters.", autocompletion=cluster_names)
     ] = None,
     everything: Annotated[
-        bool, typer.Option("--all", help="List each cluster or node, also those that need nothing.")
+        bool, typer.Option("--all", help="List every cluster or node, including healthy ones.")
     ] = False,
     as_json: AsJson = False,
 ) -> None:
-    """Show how all clusters stand, the most urgent first, or one cluster with its nodes. Changes nothing."""
+    """Show the status of all clusters, most urgent first, or of one cluster and its nodes."""
     session = session_of(context)
     client = session.client()
     found = (

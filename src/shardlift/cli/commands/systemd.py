@@ -23,10 +23,10 @@ app = typer.Typer(no_args_is_help=True)
 
 _NAME = "shardlift"  # of the service and of its user
 _UNIT = Path("/etc/systemd/system/shardlift.service")
-_SETTINGS = """\
-# Settings of the service, such as SHARDLIFT_PORT=8450. After a change: systemctl restart shardlift
-# The home of the service is always /var/lib/shardlift. `shardlift docs settings` describes all other settings.
-"""
+_SETTINGS = (
+    "# Service settings, such as SHARDLIFT_PORT=8450. After a change, run: systemctl restart shardlift\n# The state "
+    "directory is always /var/lib/shardlift. `shardlift docs settings` describes all other settings.\n"
+)
 _TIMEOUT_S = 300
 
 
@@ -34,10 +34,10 @@ _TIMEOUT_S = 300
 def install(
     context: typer.Context,
     *,
-    only_print: Annotated[bool, typer.Option("--print", help="Print the unit, and change nothing.")] = False,
+    only_print: Annotated[bool, typer.Option("--print", help="Print the unit without installing it.")] = False,
     as_json: AsJson = False,
 ) -> None:
-    """Install and start the service, or update it after an update of Shardlift. Tasks continue."""
+    """Install and start the service, or update it after updating Shardlift. Running tasks continue."""
     refuse_url(context)
     program = Path(sysconfig.get_path("scripts")) / "shardlift"
     template = resources.files("shardlift.cli").joinpath("templates", _UNIT.name).read_text("utf-8")
@@ -66,12 +66,15 @@ def install(
     if as_json:
         print_json({"path": str(_UNIT), "program": str(program), "settings": str(SYSTEM_SETTINGS), "url": url})
     else:
-        say(f"the service runs at {url}. `journalctl -u {_NAME}` shows its log, and {SYSTEM_SETTINGS} has its settings")
+        say(
+            f"the service is running at {url}. `journalctl -u {_NAME}` shows its log, and its settings are in "
+            f"{SYSTEM_SETTINGS}"
+        )
 
 
 @app.command()
 def remove(context: typer.Context, as_json: AsJson = False) -> None:
-    """Stop the service and remove its unit. Its data, settings and user stay."""
+    """Stop the service and remove its unit. Its data, settings and user are kept."""
     refuse_url(context)
     _require_systemd()
     if _UNIT.exists():
@@ -82,14 +85,14 @@ def remove(context: typer.Context, as_json: AsJson = False) -> None:
     if as_json:
         print_json({"kept": kept})
     else:
-        say(f"the service is removed. To delete its data too:\nrm -r {SYSTEM_HOME} {SYSTEM_SETTINGS}; userdel {_NAME}")
+        say(f"removed the service. To also delete its data:\nrm -r {SYSTEM_HOME} {SYSTEM_SETTINGS}; userdel {_NAME}")
 
 
 def _require_systemd() -> None:
     if not Path("/run/systemd/system").is_dir():
         raise UsageError(
             "this machine does not run systemd",
-            remedy="start `shardlift serve` with the service manager that you have; `--print` shows our unit",
+            remedy="start `shardlift serve` with your service manager; `--print` shows the systemd unit as a model",
         )
     if os.geteuid() != 0:
         raise UsageError("only root can install or remove a service", remedy="repeat the command with sudo")
@@ -103,10 +106,10 @@ def _require_program(program: Path) -> None:
         blocked = OTHERS.blocked_at(path)
         if blocked is not None:
             raise UsageError(
-                f"the service runs as the user {_NAME}, who cannot open {blocked}",
+                f"the service runs as the user {_NAME}, who cannot access {blocked}",
                 field="program",
                 value=str(path),
-                remedy="install Shardlift where all users can run it; `shardlift docs production` has the commands",
+                remedy="install Shardlift where all users can run it; see `shardlift docs production`",
             )
 
 
@@ -114,22 +117,24 @@ def _require_home() -> None:
     """Raise an error if the home is not free for the service. systemd gives it to the service's user."""
     if (os.environ.get("SHARDLIFT_HOME") or str(SYSTEM_HOME)) != str(SYSTEM_HOME):
         raise UsageError(
-            f"the home of the service is always {SYSTEM_HOME}",
+            f"the service's state directory is always {SYSTEM_HOME}",
             field="SHARDLIFT_HOME",
             value=os.environ["SHARDLIFT_HOME"],
-            remedy=f"unset SHARDLIFT_HOME; to use another disk, mount it at {SYSTEM_HOME}",
+            remedy=f"unset SHARDLIFT_HOME; to use a different disk, mount it at {SYSTEM_HOME}",
         )
     if not SYSTEM_HOME.exists() or SYSTEM_HOME.stat().st_uid != 0:
         return
     if own_server(SYSTEM_HOME) is not None:
-        raise BusyError(f"root runs `shardlift serve` on {SYSTEM_HOME}", remedy="stop it, then repeat the command")
+        raise BusyError(
+            f"root is running `shardlift serve` on {SYSTEM_HOME}", remedy="stop it, then repeat the command"
+        )
     if any(SYSTEM_HOME.glob("nodes/*/*")):
         raise UsageError(
             f"{SYSTEM_HOME} has clusters that root created on this machine, and the service cannot run them",
             field="SHARDLIFT_HOME",
             value=str(SYSTEM_HOME),
-            remedy="delete them with `shardlift cluster delete`; or keep them in another home:"
-            f" stop their engines, then `mv {SYSTEM_HOME} {SYSTEM_HOME}-root`",
+            remedy="delete them with `shardlift cluster delete`; or keep them in a different state directory: stop "
+            f"their engines, then run `mv {SYSTEM_HOME} {SYSTEM_HOME}-root`",
         )
 
 
@@ -148,8 +153,8 @@ def _start() -> None:
     except ShardliftError:
         log = _run("journalctl", "--unit", _NAME, "--identifier", _NAME, "--lines", "3", "--output", "cat")
         raise ShardliftError(
-            f"the service does not start; its log ends with:\n{log}",
-            remedy=f"remove the cause, often a setting in {SYSTEM_SETTINGS}, then repeat the command",
+            f"the service failed to start; its log ends with:\n{log}",
+            remedy=f"fix the cause, which is often a setting in {SYSTEM_SETTINGS}, then repeat the command",
         ) from None
 
 
@@ -158,7 +163,9 @@ def _run(*command: str) -> str:
     path = f"{os.environ.get('PATH', os.defpath)}:/usr/sbin:/sbin"  # an ordinary PATH lacks useradd
     program = shutil.which(command[0], path=path)
     if program is None:
-        raise ShardliftError(f"this machine has no program {command[0]}", remedy="install it, then repeat the command")
+        raise ShardliftError(
+            f"{command[0]} is not installed on this machine", remedy="install it, then repeat the command"
+        )
     done = subprocess.run(  # noqa: S603  # fixed words
         [program, *command[1:]],
         stdin=subprocess.DEVNULL,
@@ -170,6 +177,6 @@ def _run(*command: str) -> str:
     if done.returncode != 0:
         raise ShardliftError(
             f"`{' '.join(command)}` failed: {done.stderr.strip() or f'exit code {done.returncode}'}",
-            remedy="remove the cause, then repeat the command",
+            remedy="fix the cause, then repeat the command",
         )
     return done.stdout.strip()

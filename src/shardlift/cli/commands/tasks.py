@@ -30,10 +30,10 @@ app = typer.Typer(no_args_is_help=True)
 TaskId = Annotated[
     str,
     typer.Argument(
-        help="A cluster, for its present task; or the id of a task, or the start of it.", autocompletion=cluster_names
+        help="A cluster name, for its current task; or a task ID or its prefix.", autocompletion=cluster_names
     ),
 ]
-Watch = Annotated[bool, typer.Option("--watch", help="Show the progress until the task ends.")]
+Watch = Annotated[bool, typer.Option("--watch", help="Show progress until the task ends.")]
 
 
 @app.command("list")
@@ -43,7 +43,7 @@ def list_(
     limit: Annotated[int, typer.Option(min=1, max=1000, help="Number of tasks.")] = 10,
     as_json: AsJson = False,
 ) -> None:
-    """List the tasks of a cluster, newest first."""
+    """List a cluster's tasks, newest first."""
     client = client_of(context)
     page = client.get("clusters", cluster, "tasks", limit=limit)
     if as_json:
@@ -55,7 +55,7 @@ def list_(
     with suppress(NotFoundError):
         route = client.get("clusters", cluster, "route")
         if route["status"] == UpgradePathStatus.RUNNING and route["waiting_for"]:
-            say(f"the upgrade path waits: {route['waiting_for']}")
+            say(f"the upgrade path is waiting for {route['waiting_for']}")
 
 
 @app.command("show")
@@ -65,7 +65,7 @@ def show(
     verbose: Annotated[bool, typer.Option("--verbose", help="Show all nodes with all their sub-steps.")] = False,
     as_json: AsJson = False,
 ) -> None:
-    """Show how a task stands: one line for each node, and the sub-steps of the node that runs or has failed."""
+    """Show a task's status: one line per node, and the sub-steps of the running or failed node."""
     client = client_of(context)
     found = client.get("tasks", task, summary=as_json)
     status = found if as_json else _status_of(client, found)
@@ -92,7 +92,7 @@ def _status_of(client: Client, task: Document) -> Document:
 
 @app.command("watch")
 def watch(context: typer.Context, task: TaskId, _: Verbose = False, as_json: AsJson = False) -> None:
-    """Follow a task to its end. Exit code 0 only if it succeeds."""
+    """Follow a task until it ends. Exits with code 0 only if it succeeds."""
     raise typer.Exit(watch_task(session_of(context), task, as_json=as_json))
 
 
@@ -100,10 +100,10 @@ def watch(context: typer.Context, task: TaskId, _: Verbose = False, as_json: AsJ
 def report(
     context: typer.Context,
     task: TaskId,
-    file: Annotated[Path, typer.Argument(help="The HTML file to write.")],
+    file: Annotated[Path | None, typer.Argument(help="HTML file to write. Defaults to CLUSTER-TASK.html.")] = None,
     as_json: AsJson = False,
 ) -> None:
-    """Write the report on a task: what has happened, who did it, and each failed attempt with its cause."""
+    """Write a task report: what happened, who requested it, and the cause of each failed attempt."""
     save_task_report(client_of(context), task, file, as_json=as_json)
 
 
@@ -126,7 +126,7 @@ def resume(
 def approve(
     context: typer.Context, task: TaskId, *, watch: Watch = False, _: Verbose = False, as_json: AsJson = False
 ) -> None:
-    """Approve the canary of a task: it takes shards, and the upgrade of the other nodes continues."""
+    """Approve the canary. It starts receiving shards, and the upgrade continues with the other nodes."""
     begun = client_of(context).post("tasks", task, "approve")
     raise typer.Exit(begin_or_watch(session_of(context), begun, watch=watch, as_json=as_json, first="Approved."))
 
@@ -135,7 +135,7 @@ def approve(
 def reject(
     context: typer.Context, task: TaskId, *, watch: Watch = False, _: Verbose = False, as_json: AsJson = False
 ) -> None:
-    """Reject the canary of an upgrade: it returns to its old version and joins empty, and the upgrade ends."""
+    """Reject the canary. It is reverted to its old version and rejoins empty, and the upgrade ends."""
     session, rejected = session_of(context), client_of(context).post("tasks", task, "reject")
     if watch:
         raise typer.Exit(
@@ -156,20 +156,20 @@ def policy(
     no_canary: Annotated[bool, typer.Option("--no-canary", help="Approve the canary, now or in advance.")] = False,
     as_json: AsJson = False,
 ) -> None:
-    """Change gates and maintenance windows of a running task. The others stay as they are."""
+    """Change the gates and maintenance windows of a running task. Other policy settings are unchanged."""
     for named, taken, option in ((gate, no_gates, "--no-gates"), (window, no_windows, "--no-windows")):
         if named and taken:
             raise UsageError(
                 f"{option} cannot be combined with new values",
                 field=option,
                 value=True,
-                remedy=f"leave out {option}, or the new values",
+                remedy=f"omit {option}, or the new values",
             )
     gates = gates_of(gate) if gate else {} if no_gates else None
     windows = windows_of(window) if window or no_windows else None
     if gates is None and windows is None and not no_canary:
         raise UsageError(
-            "no change was requested", remedy="give --gate, --window, --no-gates, --no-windows or --no-canary"
+            "no change was requested", remedy="specify --gate, --window, --no-gates, --no-windows or --no-canary"
         )
     change = {"canary": False if no_canary else None, "gates": gates, "windows": windows}
     changed = client_of(context).patch("tasks", task, "policy", body=change)
@@ -177,15 +177,15 @@ def policy(
         print_json(changed)
         return
     words = policy_words(changed["policy"]) or "no canary, gate or maintenance window"
-    when = "from the next node on" if changed["status"] == TaskStatus.RUNNING else "after its retry"
-    Sheet(stdout()).headline("ok", f"The task follows this policy {when}: {words}.").print()
+    when = "starting with the next node" if changed["status"] == TaskStatus.RUNNING else "after its retry"
+    Sheet(stdout()).headline("ok", f"The task uses this policy {when}: {words}.").print()
 
 
 @app.command("retry")
 def retry(
     context: typer.Context, task: TaskId, *, watch: Watch = False, _: Verbose = False, as_json: AsJson = False
 ) -> None:
-    """Retry a failed task, from the sub-step that failed."""
+    """Retry a failed task, starting at the failed sub-step."""
     begun = client_of(context).post("tasks", task, "retry")
     raise typer.Exit(begin_or_watch(session_of(context), begun, watch=watch, as_json=as_json, first="Retried."))
 
@@ -210,22 +210,24 @@ def rollback(
     context: typer.Context,
     task: TaskId,
     *,
-    yes: Annotated[bool, typer.Option("--yes", help="Accept the loss without a question.")] = False,
+    yes: Annotated[
+        bool, typer.Option("--yes", help="Accept the data loss without prompting for confirmation.")
+    ] = False,
     rehearse: Annotated[
-        bool, typer.Option("--rehearse/--no-rehearse", help="Test the old release in a sandbox first.")
+        bool, typer.Option("--rehearse/--no-rehearse", help="Test the old version in a sandbox first.")
     ] = True,
     watch: Watch = False,
     _: Verbose = False,
     as_json: AsJson = False,
 ) -> None:
-    """Undo an upgrade with a downtime: all nodes return to their old version and data. Later writes are lost."""
+    """Roll back a --downtime upgrade. All nodes return to their old version and data, and later writes are lost."""
     begun = begin_rollback(session_of(context), task, yes=yes, rehearse=rehearse)
     raise typer.Exit(begin_or_watch(session_of(context), begun, watch=watch, as_json=as_json))
 
 
 @app.command("finalize")
 def finalize(context: typer.Context, task: TaskId, as_json: AsJson = False) -> None:
-    """Free the files that an upgrade with a downtime has kept. After this, no rollback is possible."""
+    """Delete the rollback data of a --downtime upgrade. After this, it can no longer be rolled back."""
     finalize_upgrade(session_of(context), task, as_json=as_json)
 
 

@@ -28,7 +28,7 @@ app = typer.Typer(no_args_is_help=True)
 Via = Annotated[
     list[str] | None, typer.Option("--via", help="Image that the upgrade path must include. Repeatable, in order.")
 ]
-Yes = Annotated[bool, typer.Option("--yes", help="Run an upgrade path without a question.")]
+Yes = Annotated[bool, typer.Option("--yes", help="Run an upgrade path without prompting for confirmation.")]
 Reindex = Annotated[
     bool, typer.Option("--reindex", help="Between hops, rebuild the indices that the next version cannot open.")
 ]
@@ -36,30 +36,30 @@ Reindex = Annotated[
 
 @app.command("show")
 def show(context: typer.Context, cluster: ClusterRef, as_json: AsJson = False) -> None:
-    """Show the newest upgrade path of a cluster: its hops, their tasks, and what it waits for."""
+    """Show a cluster's latest upgrade path: its hops, their tasks, and what it is waiting for."""
     client = client_of(context)
     print_upgrade_path(client, client.get("clusters", cluster, "route"), as_json=as_json)
 
 
 @app.command("watch")
 def watch(context: typer.Context, cluster: ClusterRef, _: Verbose = False, as_json: AsJson = False) -> None:
-    """Follow the newest upgrade path of a cluster to its end. Exit code 0 only if it succeeds.
+    """Follow a cluster's latest upgrade path until it ends. Exits with code 0 only if it succeeds.
 
-    In a group, this first follows the clusters before it.
+    In a group, this first follows the preceding clusters.
     """
     raise typer.Exit(watch_in_turn(session_of(context), cluster, as_json=as_json))
 
 
 @app.command("resume")
 def resume(context: typer.Context, cluster: ClusterRef, as_json: AsJson = False) -> None:
-    """Let a waiting upgrade path check now whether it can continue. It does so every half minute anyway."""
+    """Check immediately whether a waiting upgrade path can continue. Shardlift also checks every 30 seconds."""
     client = client_of(context)
     print_upgrade_path(client, client.post("clusters", cluster, "route", "resume"), as_json=as_json)
 
 
 @app.command("abort")
 def abort(context: typer.Context, cluster: ClusterRef, as_json: AsJson = False) -> None:
-    """Abort an upgrade path: abort its running task, and start no further hop."""
+    """Abort an upgrade path and its running task. No further hops are started."""
     path = client_of(context).post("clusters", cluster, "route", "abort")
     print_upgrade_path(client_of(context), path, as_json=as_json)
     if any(hop["status"] == TaskStatus.RUNNING for hop in path["hops"]):
@@ -93,7 +93,7 @@ def upgrade_by_path(
         raise RefusedError(
             f"the upgrade path of {len(hops)} hops cannot start now",
             tuple(map(Finding.from_dict, findings)) if as_json else (),  # a person has just read the findings
-            remedy="fix what blocks it, then run the command again",
+            remedy="fix the blocking issues, then run the command again",
         )
     if not yes and not _approved(report, as_json=as_json):
         return _how(ref, body, report, as_json=as_json)
@@ -111,13 +111,13 @@ def _approved(report: Document, *, as_json: bool) -> bool:
     """Return the answer of the person at the terminal, False if there is none."""
     if as_json or not at_terminal():
         return False
-    return typer.confirm(f"Run these {len(report['hops'])} hops one after the other?", default=False, err=True)
+    return typer.confirm(f"Run these {len(report['hops'])} hops in order?", default=False, err=True)
 
 
 def _how(ref: str, body: Document, report: Document, *, as_json: bool) -> int:
     begin = upgrade_command(ref, body, "--yes")
-    remedy = f"to run them without a question, use `{begin}`"
-    message = f"this needs an upgrade path of {len(report['hops'])} hops; nothing was started"
+    remedy = f"to run them without a prompt, use `{begin}`"
+    message = f"this requires an upgrade path of {len(report['hops'])} hops; nothing was started"
     if as_json:
         print_json({"error": RefusedError.code, "message": message, "remedy": remedy, "route": report})
     else:
@@ -157,5 +157,5 @@ def upgrade_path_words(document: Document) -> str:
     """One line about it: `hop 2 of 3 to opensearch:3.4.0, RUNNING: waits for ...`."""
     hops = document["hops"]
     last = hops[-1]["to"] or hops[-1]["image_id"]
-    waits = f": waits: {document['waiting_for']}" if document["waiting_for"] else ""
+    waits = f": waiting for {document['waiting_for']}" if document["waiting_for"] else ""
     return f"hop {document['hop']} of {document['hops_total']} to {last}, {document['status']}{waits}"

@@ -43,7 +43,7 @@ from shardlift.cli.options.login import (
     User,
     access_of,
 )
-from shardlift.errors import RefusedError, ShardliftError, UsageError
+from shardlift.errors import NotFoundError, RefusedError, ShardliftError, UsageError
 from shardlift.hosts.kinds import kind_of
 from shardlift.model import Policy, Strategy, Version
 from shardlift.planning.downtime_request import require_fitting
@@ -52,15 +52,17 @@ from shardlift.text.readable import release_name
 
 Options = Mapping[str, object]
 ClusterOrUrl = Annotated[
-    str, typer.Argument(help="Name or id of the cluster, or the URL of any existing one.", autocompletion=cluster_names)
+    str, typer.Argument(help="Cluster name or ID, or the URL of any existing cluster.", autocompletion=cluster_names)
 ]
-Report = Annotated[Path | None, typer.Option(help="Write the result to this HTML file, too.")]
+Report = Annotated[Path | None, typer.Option(help="Also write the result to this HTML file.")]
 To = Annotated[
     str | None,
-    typer.Option("--to", help="Such as 3.8 or opensearch:3.8.0. Without it, `check` takes the newest of one hop."),
+    typer.Option(
+        "--to", help="Target, such as 3.8 or opensearch:3.8.0. `check` defaults to the latest version within one hop."
+    ),
 ]
-How = Annotated[Strategy | None, typer.Option(help="Upgrade strategy, by default that of the cluster.")]
-BatchSize = Annotated[int, typer.Option(min=1, help="Largest number of nodes to upgrade at the same time.")]
+How = Annotated[Strategy | None, typer.Option(help="Upgrade strategy. Defaults to the cluster's strategy.")]
+BatchSize = Annotated[int, typer.Option(min=1, help="Maximum number of nodes to upgrade at the same time.")]
 BackupCheck = Annotated[
     bool, typer.Option("--backup-check", help="Refuse the upgrade unless every index is in a snapshot.")
 ]
@@ -68,20 +70,23 @@ Canary = Annotated[
     bool | None,
     typer.Option(
         "--canary/--no-canary",
-        help="Upgrade one node first. It takes no shards until `task approve`. Default for adopted clusters.",
+        help="Upgrade one node first. It receives no shards until `task approve`. Default for adopted clusters.",
     ),
 ]
 Commands = Annotated[
-    bool, typer.Option("--commands", help="Print all requests and commands of the upgrade, in order. Start nothing.")
+    bool,
+    typer.Option("--commands", help="Print all requests and commands for the upgrade, in order, without starting it."),
 ]
 Rehearse = Annotated[
     bool | None,
     typer.Option(
         "--rehearse/--no-rehearse",
-        help="First start a copy of each node with the target, on its host. By default, `upgrade` does this.",
+        help="First start a sandboxed copy of each node with the target version. Default for `upgrade`.",
     ),
 ]
-LoadCheck = Annotated[bool, typer.Option("--load-check", help="Refuse the upgrade while the nodes are under load.")]
+LoadCheck = Annotated[
+    bool, typer.Option("--load-check", help="Refuse the upgrade while the nodes are under heavy load.")
+]
 
 
 def check(
@@ -111,12 +116,12 @@ def check(
     report: Report = None,
     as_json: AsJson = False,
 ) -> None:
-    """Run all checks and the dry run of the whole plan. Changes nothing. Exit code 3 if a rule forbids the upgrade.
+    """Run all checks and a dry run of the plan. Makes no changes. Exits with code 3 if a rule blocks the upgrade.
 
-    With a URL, such as https://node:9200, this checks a cluster that Shardlift does not know, and stores nothing.
+    With a URL, such as https://node:9200, this checks a cluster that has not been adopted, and stores nothing.
 
-    Without --to, it takes the newest release that one upgrade reaches. If one upgrade is not enough for --to, it shows
-    the upgrade path that `upgrade` offers.
+    Without --to, the target is the latest version within one upgrade. If --to requires several upgrades, this shows the
+    upgrade path that `upgrade` would offer.
     """
     client = client_of(context)
     body: Document = {"strategy": strategy, "batch_size": batch_size, "backup_check": backup_check}
@@ -124,14 +129,14 @@ def check(
     if ":" in cluster:  # no name has one, and people forget https://
         if rehearse:
             raise UsageError(
-                "Shardlift rehearses only on hosts that it can log in to",
+                "a rehearsal requires access to the hosts",
                 field="--rehearse",
                 value=cluster,
                 remedy="run `shardlift cluster adopt NAME URL --ssh USER@`, then check NAME",
             )
         if snapshot or gate or window:
             raise UsageError(
-                "--snapshot, --gate and --window are only for clusters that Shardlift knows",
+                "--snapshot, --gate and --window require an adopted cluster",
                 field="cluster",
                 value=cluster,
                 remedy="run `shardlift cluster adopt NAME URL`, then check NAME",
@@ -172,13 +177,16 @@ def _print_check(client: Client, ref: str, body: Document, found: Document, path
     sheet = check_sheet(shown, cluster["name"])
     state = (shown.get("summary") or {}).get("state")
     if not found["ok"] and (shown["ok"] or state == "ok"):
-        why = "a single upgrade does not lead there" if path else "there is nothing to upgrade"
+        why = "the target requires more than one upgrade" if path else "there is nothing to upgrade"
         sheet.text(f"The exit code is 3, because {why}.")
-    if shown["ok"] and (path or found["plan"]):
+    if (shown["ok"] and (path or found["plan"])) or found.get("downtime_forecast"):
         target = body.get("image") or client.get("images", found["image_id"])["reference"]
         policy = body["policy"] | {"by_hand": kind_of(cluster["driver"]).by_hand}
+        if found.get("downtime_forecast"):
+            body, policy = body | {"strategy": None, "batch_size": 1}, policy | {"downtime": True, "canary": None}
         start = upgrade_command(ref, body | {"image": target, "policy": policy}, "--watch")
-        sheet.blank().text("Start it:" if state == "ok" else "Then start it:").command(start)
+        lead = "Start the upgrade:" if state == "ok" else "Then start the upgrade:"
+        sheet.blank().text("To upgrade with a full-cluster restart:" if not shown["ok"] else lead).command(start)
     sheet.print()
 
 
@@ -213,19 +221,19 @@ def _suggest_adoption(sheet: Sheet, found: Document, url: str, login: Options, t
 
 def _no_target(client: Client, ref: str) -> UsageError:
     """Return the error for an upgrade without --to. It lists the releases that one upgrade reaches."""
-    remedy = "add --to with a release of `shardlift image list`"
+    remedy = "add --to with a version from `shardlift image list`"
     with suppress(ShardliftError):  # the wrong usage comes first
         kinds = (client.get("clusters", ref, "targets", upgrade_type=one) for one in ("cross", "same", "cross-engine"))
         found = [sorted(page["images"], key=lambda one: Version.parse(one["version"]), reverse=True) for page in kinds]
         images = [image for page in found for image in page]
         if not images:
-            return UsageError(f"--to is missing, and Shardlift knows no newer release for {ref}", remedy=remedy)
+            return UsageError(f"--to is missing, and there is no known newer version for {ref}", remedy=remedy)
         versions: dict[str, dict[str, None]] = {}
         for image in images:
             versions.setdefault(release_name(image["reference"]).partition(" ")[0], {})[image["version"]] = None
         possible = "; or ".join(f"{engine} {', '.join(numbers)}" for engine, numbers in versions.items())
-        remedy = f"choose one, as in `{command('shardlift upgrade {} --to {}', ref, images[0]['reference'])}`"
-        return UsageError(f"--to is missing. One upgrade takes {ref} to {possible}", remedy=remedy)
+        remedy = f"choose one, for example `{command('shardlift upgrade {} --to {}', ref, images[0]['reference'])}`"
+        return UsageError(f"--to is missing. {ref} can be upgraded directly to {possible}", remedy=remedy)
     return UsageError("--to is missing", remedy=remedy)
 
 
@@ -257,11 +265,17 @@ def upgrade(
 ) -> None:
     """Run all checks, then upgrade all nodes of a cluster.
 
-    If one upgrade is not enough, or with --via, this shows an upgrade path of several hops and asks before it starts.
+    If the target requires several upgrades, or with --via, this shows the upgrade path and prompts before it starts.
 
-    With --downtime, all nodes stop together, and `task rollback` can return them until `task finalize`.
+    With --downtime, this does a full-cluster restart, which `task rollback` can undo until you run `task finalize`.
     """
     session, client = session_of(context), client_of(context)
+    if ":" in cluster:  # no name has one. The URL is not repeated, because it may contain a password
+        raise NotFoundError(
+            "`upgrade` takes the name of an adopted cluster, not a URL",
+            remedy="run `shardlift cluster adopt NAME URL --ssh USER@`, which does not change the cluster, "
+            f"and then `{command('shardlift upgrade NAME --to {}', to or 'VERSION')}`",
+        )
     if to is None:
         raise _no_target(client, cluster)
     policy = policy_body(

@@ -20,18 +20,18 @@ def begin_rollback(session: Session, ref: str, *, yes: bool, rehearse: bool) -> 
     name, kept = found["cluster_name"], found["kept"]
     if not yes and not at_terminal():
         raise UsageError(
-            f"nobody confirmed the rollback of {name}, which loses all that was written since {moment(kept['since'])},"
-            " also changed users and passwords",
+            f"confirmation is required, because rolling back {name} loses all writes since {moment(kept['since'])}, "
+            "including changes to users and passwords",
             remedy=f"run `{command('shardlift task rollback {} --yes', ref)}`",
         )
     sheet = Sheet(stderr()).headline(
-        "warn", f"All nodes of {name} stop, and return to {release_name(kept['release'])}."
+        "warn", f"All nodes of {name} will stop and roll back to {release_name(kept['release'])}."
     )
     for line in found["losses"]:
         sheet.text(line, indent=2)
     sheet.print()
     if not yes:
-        require_name(name, f"Type {name} to roll it back", "nothing was changed")
+        require_name(name, f"Type {name} to roll back", "nothing was changed")
     skip = {} if rehearse else {"rehearse": False}  # older servers reject this field
     # By the id of the upgrade: while the person has thought about it, `ref` may have come to mean another one.
     return post_watched(client, name, "rollback", body={"confirm": name, **skip}, task=kept["task_id"])
@@ -44,15 +44,15 @@ def finalize_upgrade(session: Session, ref: str, *, as_json: bool) -> None:
         print_json(done)
         return
     name, kept, left = done["cluster_name"], done["kept"], done["left"]
-    said = f"The upgrade of {name} is final: no rollback to {release_name(kept['release'])} is possible any more."
+    said = f"Finalized the upgrade of {name}. A rollback to {release_name(kept['release'])} is no longer possible."
     sheet = Sheet(stdout()).headline("warn" if left else "ok", said)
     if left:
-        sheet.text("These hosts have not freed the kept files yet:", indent=2)
+        sheet.text("These hosts have not deleted their rollback data yet:", indent=2)
     else:
-        data = f", with {size(kept['size_bytes'])} of data" if kept["size_bytes"] else ""
-        sheet.text(f"Its hosts have freed the kept files{data}.", indent=2)
+        data = f" ({size(kept['size_bytes'])})" if kept["size_bytes"] else ""
+        sheet.text(f"The rollback data{data} was deleted from its hosts.", indent=2)
     for line in left:
         sheet.text(line, indent=4)
     sheet.print()
     if left:
-        say("the server tries again" if session.served() else "`shardlift serve` tries again, once it runs")
+        say("the server will retry" if session.served() else "`shardlift serve` will retry when it is running")

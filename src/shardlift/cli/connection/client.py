@@ -109,31 +109,31 @@ class Client:
         if status >= HTTPStatus.MULTIPLE_CHOICES:
             raise self._refusal(status, document or {})
         if document is None:
-            raise self._unknown("no JSON document")
+            raise self._unknown("a response that is not JSON")
         return document
 
     def _refusal(self, status: int, document: Document) -> ShardliftError:
         """Return the server's error as the same error here."""
         if status == HTTPStatus.UNAUTHORIZED:
             return UsageError(
-                f"{self._application.name} does not accept the token",
+                f"{self._application.name} rejected the token",
                 remedy="set SHARDLIFT_TOKEN to the token that `shardlift credentials` shows on the server",
             )
         if "message" in document:
             return error_of(document, UsageError if status == HTTPStatus.BAD_REQUEST else ShardliftError)
-        message = f"{self._application.name} answered {status}: {document.get('error_msg') or 'without a reason'}"
+        message = f"{self._application.name} returned {status}: {document.get('error_msg') or 'no reason given'}"
         if status in _TRY_AGAIN:
             return TryAgainError(message, remedy="try again later")
         return ShardliftError(
             message,
-            remedy="if the server runs an older version of Shardlift than this command, restart it with this version;"
-            " otherwise, check that --url is the URL of a Shardlift server",
+            remedy="if the server runs an older version of Shardlift than this command, restart it with this "
+            "version; otherwise, check that --url points to a Shardlift server",
         )
 
     def _unknown(self, what: str) -> ShardliftError:
         return ShardliftError(
-            f"{self._application.name} answered {what}",
-            remedy="check that --url is the URL of a Shardlift server of this version",
+            f"{self._application.name} returned {what}",
+            remedy="check that --url points to a Shardlift server of this version",
         )
 
 
@@ -164,7 +164,10 @@ class Server:
             self.name = ""
         if not self.name or urlsplit(self.name).username is not None:
             raise UsageError(
-                "this is not the URL of a server", field="--url", value=url, remedy="give one as https://shardlift:8450"
+                "this is not a valid server URL",
+                field="--url",
+                value=url,
+                remedy="specify a URL such as https://shardlift:8450",
             )
         self.sleep = sleep
         self._headers = headers
@@ -183,7 +186,7 @@ class Server:
         except (OSError, HTTPException) as error:  # URLError is an OSError
             raise self._silent(error.reason if isinstance(error, URLError) else error) from None
         if len(text) > _ANSWER_MAX_BYTES:
-            raise ShardliftError(f"{self.name} answered more than {_ANSWER_MAX_BYTES >> 20} MiB")
+            raise ShardliftError(f"{self.name} sent a response larger than {_ANSWER_MAX_BYTES >> 20} MiB")
         return status, text
 
     def send_slow(self, path: str, body: bytes, meanwhile: Callable[[], None]) -> tuple[int, bytes]:
@@ -206,16 +209,16 @@ class Server:
         place = address(self.name)
         if isinstance(why, ssl.SSLCertVerificationError):
             return UsageError(
-                f"this machine does not trust the server's certificate at {place}: {why.verify_message}",
+                f"the server's certificate at {place} is not trusted: {why.verify_message}",
                 field="--url",
                 value=self.name,
-                remedy="set SHARDLIFT_TLS_CA_FILE to the certificate of the authority that signed it",
+                remedy="set SHARDLIFT_TLS_CA_FILE to the certificate of the CA that signed it",
             )
         return TryAgainError(
-            f"the server does not answer at {place}: {why}",
+            f"the server at {place} is not responding: {why}",
             field="--url",
             value=self.name,
-            remedy="check the URL, and that `shardlift serve` runs there"
+            remedy="check the URL, and that `shardlift serve` is running there"
             + ("" if urlsplit(self.name).port else "; the URL has no port, and Shardlift usually listens on 8450"),
         )
 
@@ -230,7 +233,7 @@ def _address(path: tuple[str, ...], query: Mapping[str, object]) -> str:
         address = "/".join(["/api/v1", *(quote(part, safe="") for part in path)])
     except UnicodeEncodeError as error:  # a terminal can send any bytes
         raise UsageError(
-            f"{error.object!r} has characters that are not Unicode", remedy="check the encoding of your terminal"
+            f"{error.object!r} contains invalid Unicode characters", remedy="check your terminal's encoding"
         ) from None
     given = {name: str(value).lower() if isinstance(value, bool) else value for name, value in query.items()}
     if words := urlencode({name: value for name, value in given.items() if value is not None}):

@@ -178,8 +178,8 @@ class _Work:
         await self._runner.finish()
         if self._mine(self._cluster_id) and self._cluster_id in await self._service.leases.claimable():
             say(
-                "some settings that the task changed are not restored yet: see the warnings above."
-                " `shardlift serve` continues to restore them"
+                "some settings that the task changed have not been restored yet: see the warnings above. `shardlift "
+                "serve` will keep trying to restore them"
             )
 
     async def stop(self) -> None:

@@ -25,8 +25,8 @@ if TYPE_CHECKING:  # at run time they are imported where they are needed: most c
     from shardlift.model.requests import Credentials
 
 HERE = (
-    "no server runs on this home, so this command does the work itself."
-    " If the terminal closes, it continues in the background until the task ends or needs an operator"
+    "no server is running, so this command runs the task itself. If the terminal closes, it continues in the "
+    "background until the task ends or needs an operator"
 )
 _USUAL_VARIABLES = {"SHARDLIFT_HOME", "SHARDLIFT_URL", "SHARDLIFT_TOKEN", "SHARDLIFT_CLUSTER_PASSWORD"}
 
@@ -38,7 +38,7 @@ class Home:
     answers from the beginning.
     """
 
-    name = "the server of this home"
+    name = "the local server"
 
     def __init__(self, folder: Path, *, alone: bool = False) -> None:
         self._folder = folder
@@ -139,13 +139,13 @@ class Session:
                 url = web_url(url)
             if profile is None or profile.url.rstrip("/") != url:  # other servers must not see it
                 raise UsageError(
-                    f"there is no token for {url}",
+                    f"no token is set for {url}",
                     remedy="set SHARDLIFT_TOKEN to the token that `shardlift credentials` shows on the server",
                 )
             token = profile.token
         if not token.isascii() or not token.isprintable():  # http.client would put it into its error, and so into a log
             raise UsageError(
-                "the token has characters that no token has, such as a line break",
+                "the token contains invalid characters, such as a line break",
                 field="SHARDLIFT_TOKEN",
                 remedy="set SHARDLIFT_TOKEN to the token that `shardlift credentials` shows on the server",
             )
@@ -182,7 +182,7 @@ def refuse_url(context: typer.Context) -> None:
     url = session_of(context).url
     if url is not None:
         raise UsageError(
-            f"`{context.command_path}` cannot use --url, because it works on this machine only",
+            f"`{context.command_path}` does not support --url, because it only works on this machine",
             field="--url",
             value=url,
             remedy="run it without --url and without SHARDLIFT_URL",
@@ -202,6 +202,6 @@ def next_step(session: Session, command: str) -> str:
     if session.served():
         return f"follow it with `{command}`"
     return (
-        "no server runs on this home, so the work goes on only while a terminal watches it. If none does, start a"
-        f" server, or run `{command}`, which does the work itself"
+        "no server is running, so the task only makes progress while a terminal is watching it. Start a server, or "
+        f"run `{command}`, which runs the task itself"
     )

@@ -51,7 +51,7 @@ class ActivityView:
             if (number, one["ended"]) not in self._said:
                 self._said.add((number, one["ended"]))
                 took = f": {duration(one['took_s'])}" if one["ended"] else " ..."
-                log(f"the host of {one['node']} {one['what']}{took}")
+                log(f"{one['node']}: {one['what']}{took}")
 
     def end(self, done: str) -> None:
         """The answer is there, so all work has ended since the last look."""
@@ -64,9 +64,9 @@ class ActivityView:
     def draw(self, sheet: Sheet) -> None:
         running, took_s = [one for one in self._last if not one["ended"]], time.monotonic() - self._begun_s
         if running or took_s >= _QUIET_S:
-            row(sheet, spinner(sheet), "", f"Shardlift checks {self._cluster}", duration(took_s), indent=0)
+            row(sheet, spinner(sheet), "", f"Checking {self._cluster}", duration(took_s), indent=0)
         shown = running[: max(min(_LIVE_MAX, rows_of(sheet) - 2), 0)]
         for one in shown:
-            row(sheet, sheet.mark("running"), one["node"], f"its host {one['what']}", duration(one["took_s"]))
+            row(sheet, sheet.mark("running"), one["node"], f"{one['what']}", duration(one["took_s"]))
         if more := len(running) - len(shown):
-            row(sheet, sheet.mark("running"), "", f"{more} more at work")
+            row(sheet, sheet.mark("running"), "", f"{more} more in progress")

@@ -44,7 +44,7 @@ def verdict_of(report: Document) -> str:
     """Return the verdict of a check as one sentence. An older server only says whether something blocks."""
     if summary := report.get("summary"):
         return f"{summary['sentence']}."
-    return "No rule forbids it." if report["ok"] else "A rule forbids it."
+    return "All checks passed." if report["ok"] else "A check failed."
 
 
 def facts_of(summary: Document) -> dict[str, str]:
@@ -62,7 +62,7 @@ def _add_file_changes(sheet: Sheet, changes: Iterable[Document]) -> None:
 
 
 def _add_hops(sheet: Sheet, hops: Sequence[Document], cluster: str, *, reindex: bool) -> None:
-    each = "with a downtime" if hops[0].get("downtime") else "a rolling upgrade"
+    each = "a full-cluster restart" if hops[0].get("downtime") else "a rolling upgrade"
     sheet.blank().text(f"Upgrade path: {counted(len(hops), 'hop')}, each {each}", style="bold")
     for number, hop in enumerate(hops, 1):
         source, target = release_name(hop["from"]), release_name(hop["to"])
@@ -77,12 +77,12 @@ def _add_hops(sheet: Sheet, hops: Sequence[Document], cluster: str, *, reindex: 
         if old := hop["rebuild_first"]:
             how = command("shardlift reindex {} --for {}", cluster, hop["to"])
             way = (
-                "Shardlift first copies each into a new index, then deletes the old one. Until then, clients cannot "
-                "write to it."
+                "Shardlift first copies each one into a new index, then deletes the old one. Each index is read-only "
+                "during its copy."
                 if reindex
-                else f"With --reindex, Shardlift rebuilds them. Otherwise it waits here until you run `{how}`"
+                else f"With --reindex, Shardlift rebuilds them. Otherwise the upgrade waits here until you run `{how}`"
             )
-            sheet.text(f"It cannot open {counted(len(old), 'index', 'indices')}: {some(old)}.", indent=5)
+            sheet.text(f"This version cannot open {counted(len(old), 'index', 'indices')}: {some(old)}.", indent=5)
             add_remedy(sheet, way, [how], indent=5)
 
 
@@ -90,4 +90,4 @@ def _add_rules(sheet: Sheet, hops: Sequence[Document]) -> None:
     found = {one["rule"] for hop in hops for one in hop["findings"]}
     if hops[0].get("forecast") and (held := len(set(hops[0].get("rules_held", ())) - found)):
         other = "other " if found else ""
-        sheet.text(f"{counted(held, f'{other}rule holds', f'{other}rules hold')}. Nothing was changed.")
+        sheet.text(f"{counted(held, f'{other}check')} passed. Nothing was changed.")

@@ -32,13 +32,13 @@ def add_findings(
         if found["subject"] != cluster:
             sheet.text(found["subject"], indent=_INDENT)
         if found["evidence"]:
-            sheet.text(f"Seen: {found['evidence']}", indent=_INDENT, style="dim")
+            sheet.text(f"Evidence: {found['evidence']}", indent=_INDENT, style="dim")
         add_remedy(sheet, _capital(found["remedy"], found["subject"]), found.get("commands"), indent=_INDENT)
     return sheet.blank()
 
 
 def add_remedy(sheet: Sheet, remedy: str, commands: Sequence[str] | None = None, *, indent: int) -> Sheet:
-    """Add a text with each command on its own line. `commands`: None in records of earlier releases."""
+    """Add a text with each command on its own line. `commands`: None if the record does not list them."""
     if commands is None:
         commands = [part for part, to_copy in parts_to_copy(remedy) if to_copy]
     for part, is_command in split_at_commands(remedy, commands):

@@ -17,6 +17,8 @@ _KIND = ("canary", "repair", "elected", "drained", "fresh_data")
 
 def add_plan(sheet: Sheet, check: Document, title: str = "Plan") -> Sheet:
     """Add the dry run of a check or a hop. If a finding blocks, it lacks the `plan`, and so says less."""
+    if restart := check.get("downtime_forecast"):
+        return _add_downtime(sheet, [node["name"] for node in restart["nodes"]], f"{title} with --downtime")
     forecast, plan = check.get("forecast"), check["plan"]
     if forecast is None:
         return sheet
@@ -37,8 +39,8 @@ def add_plan(sheet: Sheet, check: Document, title: str = "Plan") -> Sheet:
 
 def _add_downtime(sheet: Sheet, names: Sequence[str], title: str) -> Sheet:
     if len(names) == 1:
-        return sheet.blank().text(f"{title}: {names[0]} stops, and returns with its data", style="bold").blank()
-    sheet.blank().text(f"{title}: {len(names)} nodes stop together, and return with their data", style="bold")
+        return sheet.blank().text(f"{title}: {names[0]} restarts and keeps its data", style="bold").blank()
+    sheet.blank().text(f"{title}: full-cluster restart of {len(names)} nodes, which keep their data", style="bold")
     return sheet.text(some(names), indent=2).blank()
 
 
@@ -77,19 +79,19 @@ def _fate(run: Sequence[Document]) -> Iterator[str]:
     if first.get("repair"):
         yield f"{each}is down"
     if not first["drained"] and ("fresh_data" in first or first["waiting"]):
-        yield each + ("returns empty" if first.get("fresh_data") else "keeps its data")
+        yield each + ("rejoins empty" if first.get("fresh_data") else "keeps its data")
     if first["drained"] and not any(node["copies"] or node["held"] or node["kept"] for node in run):
-        yield f"{each}has no copy to move"
+        yield f"{each}has no shards to move"
     which, where = "" if first["drained"] else "without a replica ", _targets(run)
     yield from copies("copies", f"{which}moves to {where} first", f"{which}move to {where} first", "size_bytes")
     yield from copies("held", "cannot move", "cannot move")
     yield from copies("kept", "cannot move, but is started elsewhere", "cannot move, but are started elsewhere")
-    yield from copies("alone", "is unavailable meanwhile", "are unavailable meanwhile")
-    yield from copies("rebuilt", "is rebuilt from another", "are rebuilt from others", "rebuilt_bytes")
+    yield from copies("alone", "is unavailable during the restart", "are unavailable during the restart")
+    yield from copies("rebuilt", "is rebuilt from another node", "are rebuilt from other nodes", "rebuilt_bytes")
     if zones := sorted({node["to_zone"] for node in run if node.get("to_zone")}):
-        yield f"{each}returns in zone {' or '.join(zones)}"
+        yield f"{each}rejoins in zone {' or '.join(zones)}"
     if first["elected"]:
-        yield "hands over as master first"
+        yield "hands over the master role first"
 
 
 def _targets(run: Sequence[Document]) -> str:
@@ -101,13 +103,13 @@ def _targets(run: Sequence[Document]) -> str:
 
 def _remarks(forecast: Document, nodes: Sequence[Document], *, folded: bool) -> Iterator[str]:
     if first := next((node for node in nodes if node.get("spare_zone")), None):
-        yield f"The temporary master {first['spare']} runs in {first['spare_zone']}: it joins first and leaves last."
+        yield f"The temporary master {first['spare']} runs in {first['spare_zone']}. It joins first and leaves last."
     if forecast["waiting"]:
-        yield f"In the end, no node takes {counted(forecast['waiting'], 'copy', 'copies')}."
+        yield f"{counted(forecast['waiting'], 'copy', 'copies')} will remain unassigned at the end."
     known = [one for one in forecast["peaks"] if one["total_bytes"]]
     if forecast["size_bytes"] and known:
         fullest = max(known, key=lambda one: one["used_bytes"] / one["total_bytes"])
         share = fullest["used_bytes"] / fullest["total_bytes"] * 100
-        yield f"The fullest disk reaches {share:.0f} % of {size(fullest['total_bytes'])}, on {fullest['node']}."
+        yield f"Peak disk usage is {share:.0f}% of {size(fullest['total_bytes'])}, on {fullest['node']}."
     if folded:
-        yield "--json lists every node."
+        yield "Use --json to list every node."

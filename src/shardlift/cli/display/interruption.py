@@ -60,15 +60,15 @@ def _makes_progress(task: Document) -> bool:
 def what_is_left(session: Session, cluster_id: str | None, command: str, end: str) -> str:
     """Return what Ctrl-C did, and the next command: `command` follows the task, `end` ends it."""
     if session.served():
-        return f"the server continues the work; `{command}` shows it again"
+        return f"the server continues the task; run `{command}` to follow it again"
     down = "a node may be down, and "
     with suppress(ShardliftError, KeyboardInterrupt):
         if cluster_id is not None:
             names = [name for task in _newest(session.client(), cluster_id) for name in _may_be_down(task)]
-            down = f"{some(names)} may be down, and " if names else "it leaves no node stopped, but "
+            down = f"{some(names)} may be down, and " if names else "no node is left stopped, but "
     return (
-        f"the work has stopped: {down}the cluster settings stay changed."
-        f" To continue, run `{command}`. To end it and restore the settings, run `{end}`"
+        f"the task was interrupted: {down}the cluster settings are still changed. To continue, run `{command}`. To "
+        f"abort and restore the settings, run `{end}`"
     )
 
 
@@ -79,7 +79,7 @@ def _bring_back(session: Session, cluster_id: str) -> None:
         task = tasks[0]
         if not (names := _away(task)):
             return
-        say(f"Shardlift first brings {some(names)} back into the cluster. Press Ctrl-C again to stop at once")
+        say(f"Bringing {some(names)} back into the cluster first. Press Ctrl-C again to stop immediately")
         # No summary and no rest: the work goes on meanwhile, and must not reach the next node.
         followed = Followed(task)
         lines = None if can_redraw() else TaskLog(followed, verbose=session.verbose)

@@ -19,7 +19,7 @@ from shardlift.text.readable import counted
 if TYPE_CHECKING:
     from pathlib import Path
 
-AsJson = Annotated[bool, typer.Option("--json", help="One JSON document on stdout.")]
+AsJson = Annotated[bool, typer.Option("--json", help="Print one JSON document to stdout.")]
 
 
 def stdout() -> Console:
@@ -109,5 +109,5 @@ def print_error(error: ShardliftError, *, as_json: bool) -> None:
 
 def print_unexpected(error: BaseException, log: Path, *, as_json: bool) -> None:
     """Print one line about a bug. The traceback is in the log."""
-    message = f"unexpected {type(error).__name__}; the details are in {log}"
-    print_error(ShardliftError(message, remedy="please report it with that file"), as_json=as_json)
+    message = f"unexpected {type(error).__name__}; see {log} for details"
+    print_error(ShardliftError(message, remedy="please report it, and attach that file"), as_json=as_json)

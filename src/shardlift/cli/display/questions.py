@@ -21,7 +21,7 @@ def confirm_name(name: str, consequence: str, command: str) -> None:
     Without a terminal, nobody can answer. The error then names the `command` to run instead.
     """
     if not at_terminal():
-        raise UsageError(f"nobody confirmed that {consequence}", remedy=f"run `{command}`")
+        raise UsageError(f"confirmation is required, because {consequence}", remedy=f"run `{command}`")
     require_name(name, f"{consequence}. Type {name} to delete it", "nothing was deleted")
 
 
@@ -40,6 +40,6 @@ def require_name(name: str, question: str, otherwise: str) -> None:
 def confirm(question: str, consequence: str, command: str) -> None:
     """Ask the person whether to begin. Raise UsageError if they do not agree, or if nobody can answer."""
     if not at_terminal():
-        raise UsageError(f"nobody confirmed that {consequence}", remedy=f"run `{command}`")
+        raise UsageError(f"confirmation is required, because {consequence}", remedy=f"run `{command}`")
     if not typer.confirm(printable(question), default=False, err=True):
-        raise UsageError("nothing was changed", remedy=f"run `{command}` to begin without a question")
+        raise UsageError("nothing was changed", remedy=f"run `{command}` to start without a prompt")

@@ -43,8 +43,8 @@ def _now(client: Client, begun: Document) -> RestoreWords:
     found, names = client.get("clusters", begun["cluster_id"], "restores"), begun["indices"].values()
     if gone := sorted({*names} - {*found["indices"]}):
         raise NotFoundError(
-            f"another client has deleted {some([*map(named, gone)])} during the restore",
-            remedy=f"`{command('shardlift snapshot list {}', begun['cluster'])}` shows how the others stand",
+            f"another client deleted {some([*map(named, gone)])} during the restore",
+            remedy=f"`{command('shardlift snapshot list {}', begun['cluster'])}` shows the status of the other indices",
         )
     known = {one.index: one for restore in found["restores"] for one in _indices(restore)}
     # A primary forgets its snapshot when it moves, which it does only once it is complete.
@@ -88,7 +88,9 @@ def print_outcome(begun: Document, words: RestoreWords | None) -> None:
 def _headline(begun: Document, words: RestoreWords | None) -> tuple[str, str]:
     cluster, snapshot, names = begun["cluster"], named(begun["snapshot"]), begun["indices"]
     if words is None:
-        return "running", f"{cluster} restores {counted(len(names), 'index', 'indices')} from the snapshot {snapshot}."
+        return "running", (
+            f"{cluster} is restoring {counted(len(names), 'index', 'indices')} from the snapshot {snapshot}."
+        )
     sentence = words.sentence if names else f"Restored the snapshot {snapshot} into {cluster}, without its indices."
     if words.state == "ok" and (missing := begun.get("missing")):
         return "warn", f"{sentence} Action required: {counted(len(missing), 'problem')} below."
@@ -120,7 +122,7 @@ def _facts(begun: Document) -> dict[str, object]:
         "Replaced": some(replaced),
         "Safety snapshot": begun.get("safety_snapshot")
         or ("none, because there was no data to save" if replaced else ""),
-        "Left out": f"{some([*map(named, left_out)])} (system indices)" if left_out else "",
+        "Skipped": f"{some([*map(named, left_out)])} (system indices)" if left_out else "",
     }
 
 

@@ -34,10 +34,10 @@ def print_all(found: Document) -> None:
     if found["others"]:
         sheet.text(f"{found['others']} (--all lists them)", lead=Text.assemble(sheet.mark("ok"), " "))
     if not found["total"]:
-        sheet.text("Let it know one. That changes nothing there:").command("shardlift cluster adopt NAME URL")
+        sheet.text("Add one. This does not change the cluster:").command("shardlift cluster adopt NAME URL")
     elif found["clusters"] and (first := found["clusters"][0])["now"]["state"] in {"trouble", "needs_operator"}:
         sure = names[first["name"]] == 1 and not first["name"].startswith("-")
-        sheet.blank().text("See what to do:")
+        sheet.blank().text("Show details:")
         sheet.command(command("shardlift status {}", first["name"] if sure else first["cluster_id"]))
     sheet.print()
 
@@ -50,7 +50,7 @@ def print_cluster(found: Document, *, everything: bool) -> None:
     zoned = len({node["zone"] for node in nodes}) > 1
     sheet.table(_COLUMNS, [_row(sheet, group, zoned=zoned) for group in groups], drop=("ROLES", "ZONE"), indent=2)
     if len(groups) < len(nodes):
-        sheet.text("--all lists each node.", indent=2, style="dim")
+        sheet.text("Use --all to list every node.", indent=2, style="dim")
     add_next_steps(sheet.blank(), found["summary"], found).print()
 
 
@@ -88,4 +88,4 @@ def _row(sheet: Sheet, group: Sequence[Document], *, zoned: bool) -> tuple[objec
 
 def _percent(values: Iterable[int | None]) -> str:
     known = [one for one in values if one is not None]
-    return "" if not known else f"{known[0]:>2} %" if min(known) == max(known) else f"{min(known)}-{max(known)} %"
+    return "" if not known else f"{known[0]:>2}%" if min(known) == max(known) else f"{min(known)}-{max(known)}%"

@@ -38,7 +38,7 @@ def print_tasks(tasks: Sequence[Document], versions: Mapping[str, str]) -> None:
         for task in tasks
     ]  # fmt: skip
     columns = ["ID", "TASK", "STARTED (UTC)", "NODES", "STEP", "STATE"]
-    print_table(columns, rows, empty="this cluster has no task yet", drop=("STEP", "NODES"))
+    print_table(columns, rows, empty="this cluster has no tasks yet", drop=("STEP", "NODES"))
 
 
 def _title(task: Document, versions: Mapping[str, str]) -> str:
@@ -127,7 +127,7 @@ def _node(task: Document, rows: Sequence[Document], begun: Sequence[Document], l
     if failed := next((row for row in rows if row["status"] == StepStatus.FAILED), None):
         return "trouble", f"{failed['name'].lower()} failed"
     if task["status"] != TaskStatus.RUNNING:
-        return "later", "not finished" if begun else "not begun"
+        return "later", "not finished" if begun else "not started"
     return (line.get("state") or "running" if begun else "later"), line.get("now", "")
 
 
@@ -136,13 +136,13 @@ def _step(sheet: Sheet, row: Document, *, verbose: bool) -> tuple[object, ...]:
     if not verbose and row["status"] != StepStatus.RUNNING:
         words = row["evidence"].get("error", words) if row["status"] == StepStatus.FAILED else ""
     if not verbose and progress.get("kind") == WaitKind.HOST:
-        words = "waits for work on the host"  # the next step has its command
+        words = "waiting for work on the host"  # the next step has its command
     elif row["status"] == StepStatus.RUNNING:
         left, limit = progress.get("bytes_left"), progress.get("recovery_limit_bytes_per_s")
         parts = (
-            f"waits for {progress['waiting_for']}" if progress.get("waiting_for") else words,
+            f"waiting for {progress['waiting_for']}" if progress.get("waiting_for") else words,
             f"{size(left)} left" if left else "",
-            f"recovery limit {size(limit)} a second" if limit else "",
+            f"recovery limit {size(limit)}/s" if limit else "",
             f"held back: {held}" if (held := progress.get("recovery_limit_held_back")) else "",
         )
         words = ", ".join(filter(None, parts))

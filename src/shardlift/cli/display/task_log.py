@@ -7,7 +7,7 @@ import time
 from shardlift.cli.connection.client import Document
 from shardlift.cli.display.following import Followed, between, is_done
 from shardlift.cli.display.screen import log
-from shardlift.model import StepStatus, SubStep, WaitKind, commands_for
+from shardlift.model import StepStatus, SubStep, WaitAction, WaitKind, commands_for
 from shardlift.summary.wording import count
 from shardlift.text.readable import counted, size
 
@@ -31,8 +31,8 @@ class TaskLog:
 
     def begin(self) -> None:
         task, live = self._followed.task, self._followed.live
-        what = f"{self._followed.told['cluster_name']}: {live['title']}" if live else "the work"
-        how = "begins" if self._is_new else f"is at {len(self._done)} of {counted(task['nodes_total'], 'node')}"
+        what = f"{self._followed.told['cluster_name']}: {live['title']}" if live else "the task"
+        how = "started" if self._is_new else f"is at {len(self._done)} of {counted(task['nodes_total'], 'node')}"
         log(f"{what} {how}, task {task['task_id']} (times in UTC)")
 
     def show(self) -> None:
@@ -51,9 +51,9 @@ class TaskLog:
         if row["status"] == StepStatus.SUCCESS:
             self._once(row, "ends", f"{name}: done in {between(row['begin'], row['end'])}")
         elif row["status"] == StepStatus.RUNNING:
-            self._once(row, "begins", f"{name}: begins")
+            self._once(row, "begins", f"{name}: started")
             if reason:
-                self._once(row, reason, f"{name}: waits for {reason}")
+                self._once(row, reason, f"{name}: waiting for {reason}")
 
     def _event(self, row: Document) -> str:
         followed, order, progress = self._followed, row["order"], row["progress"]
@@ -61,12 +61,12 @@ class TaskLog:
             return f"{row['name']} failed: {row['desc']}"
         if row["status"] == StepStatus.RUNNING and order == SubStep.DATA_MIGRATION and progress.get("shards_left"):
             copies, left = count(progress["shards_left"], "copy", "copies"), progress.get("bytes_left")
-            return f"moves {copies}{f' ({size(left)})' if left else ''} to other nodes"
+            return f"relocating {copies}{f' ({size(left)})' if left else ''} to other nodes"
         if not is_done(row):
             return ""
         if order == SubStep.NODE_START:
             version, away = followed.live.get("version"), followed.away(row["node"])
-            return f"back{f' with {version}' if version else ''}{away and f' after {away}'}"
+            return f"rejoined{f' running {version}' if version else ''}{away and f' after {away}'}"
         if order == SubStep.TASK_STATUS_UPDATE and row["node"] not in self._done:
             self._done.add(row["node"])
             return f"done, {len(self._done)} of {followed.task['nodes_total']}"
@@ -79,21 +79,24 @@ class TaskLog:
             self._say(f"{row['node']}: {words}")
 
     def _of_task(self, task: Document) -> None:
-        waits, state, command = task.get("waits"), "", ""
+        waits, state, commands = task.get("waits"), "", tuple[str, ...]()
         if waits and (waits["kind"] != WaitKind.OTHER or task["at_rest"] or task["waiting_for"]):
             # The ways out of other waits, such as --no-windows, are not the next step.
             if waits["kind"] in {WaitKind.APPROVAL, WaitKind.PAUSE}:
-                command = "".join(commands_for(waits["actions"], waits["evidence"])[:1])
-            state = f"waits for {waits['reason']}"
+                answers = [one for at, one in enumerate(waits["actions"]) if not at or one == WaitAction.REJECT]
+                commands = commands_for(answers, waits["evidence"])
+            state = f"waiting for {waits['reason']}"
         elif task["aborting"]:
-            state = "ends at the next safe point, because somebody has aborted it"
+            state = "aborting at the next safe point"
         elif task.get("paused"):
-            state = "pauses before the next node"
+            state = "pausing before the next node"
         if state != self._state:
             self._state = state
-            self._say(state or "goes on", command)
+            self._say(state or "continuing", *commands[:1])
+            for line in commands[1:]:
+                self._say("or reject the canary", line)
         elif waits and not state and time.monotonic() > self._said_s + _SILENT_MAX_S:
-            self._say(f"still waits for {waits['reason']}")
+            self._say(f"still waiting for {waits['reason']}")
 
     def _say(self, words: str, command: str = "") -> None:
         self._said_s = time.monotonic()

@@ -18,8 +18,8 @@ from shardlift.summary.phase import Phase
 from shardlift.text.printed import printable
 from shardlift.text.readable import counted, size
 
-QUESTION = "Or approve it here: press y."
-_BOTH = "Or answer here: press y to approve it, or r to reject it."
+QUESTION = "Or press y to approve it."
+_BOTH = "Or press y to approve it, or r to reject it."
 _ALL_SHOWN = 12  # nodes
 _WAITS_SHOWN = 3  # with more nodes at work, each gets one line
 
@@ -58,7 +58,7 @@ class TaskView:
         if self.asks:
             below.blank().text(self.question, style="bold")
         if task.get("phase") == Phase.PREPARES:
-            row(sheet, spinner(sheet), "hosts", summary.get("detail", "get ready"), between(task["created_at"], None))
+            row(sheet, spinner(sheet), "hosts", summary.get("detail", "preparing"), between(task["created_at"], None))
         self._add_nodes(sheet, rows_of(sheet) - len(sheet.lines) - len(below.lines) - 1)
         while below.lines and not below.lines[-1]:
             below.lines.pop()
@@ -95,7 +95,7 @@ class TaskView:
             row(sheet, sheet.mark("ok"), "", f"{counted(done, 'node')} done")
         self._add_each(sheet, shown, brief=len(at_work) > _WAITS_SHOWN)
         if more := len(at_work) - len(shown):
-            row(sheet, sheet.mark("running"), "", f"{more} more at work")
+            row(sheet, sheet.mark("running"), "", f"{more} more in progress")
         if later := len(nodes) - done - len(at_work):
             row(sheet, sheet.mark("later"), "", f"{counted(later, 'node')} to go")
 
@@ -111,7 +111,7 @@ class TaskView:
         now = next((one for one in rows if not is_done(one)), None)
         if now is None:
             away = followed.away(name)
-            words = filter(None, (followed.live.get("version"), away and f"was away for {away}"))
+            words = filter(None, (followed.live.get("version"), away and f"was down for {away}"))
             took = between(rows[0]["begin"], rows[-1]["begin"])
             return sheet.mark("ok"), ", ".join(words) or "done", took
         if rows[0]["begin"] is None:
@@ -122,11 +122,11 @@ class TaskView:
         if now["status"] == StepStatus.WAITING:
             return sheet.mark("running"), f"next: {step}", ""
         if kind := followed.waits_for_people:
-            asks = "canary, waits for approval" if kind == WaitKind.APPROVAL else f"{step}: waits for an operator"
+            asks = "canary, waiting for approval" if kind == WaitKind.APPROVAL else f"{step}: waiting for an operator"
             return sheet.mark("needs_operator"), asks, ""
         if progress.get("waiting_for") and progress.get("kind") != WaitKind.APPROVAL and not brief:
             left = progress.get("bytes_left")
-            step += f": waits for {progress['waiting_for']}{f'; {size(left)} left' if left else ''}"
+            step += f": waiting for {progress['waiting_for']}{f'; {size(left)} left' if left else ''}"
         return spinner(sheet), step, between(now["begin"], None)
 
 
@@ -145,7 +145,7 @@ def verdict(followed: Followed) -> tuple[str, str]:
         state = "warn" if asked or (not succeeded and summary["state"] == "unknown") else summary["state"]
         return state, f"{summary['sentence']}."
     done = f"{task['nodes_completed']} of {counted(task['nodes_total'], 'node')}"
-    return "ok" if succeeded else "trouble", f"The task has ended as {task['status']}, after {done}."
+    return "ok" if succeeded else "trouble", f"The task ended as {task['status']}, after {done}."
 
 
 def after_verdict(sheet: Sheet, followed: Followed, retry: str, abort: str) -> None:
@@ -163,7 +163,7 @@ def after_verdict(sheet: Sheet, followed: Followed, retry: str, abort: str) -> N
     if task["status"] == TaskStatus.FAILED and not task["aborting"]:
         steps = [one for one in summary.get("steps", ()) if all(action["kind"] != "retry" for action in one["actions"])]
         add_next_steps(sheet.blank(), {"commands": (), "steps": steps, "actions": ()}, {})
-        sheet.blank().text("Then try again:" if steps else "Remove the cause, then try again:").command(retry)
-        sheet.text("Or end the task:").command(abort)
+        sheet.blank().text("Then retry:" if steps else "Fix the cause, then retry:").command(retry)
+        sheet.text("Or abort the task:").command(abort)
     elif summary.get("state") == "trouble":
         add_next_steps(sheet.blank(), summary | {"way_back": ()}, {})

@@ -9,7 +9,7 @@ from shardlift.cli.display.output import print_json, stdout
 from shardlift.model import TaskStatus, UpgradePathStatus
 from shardlift.text.readable import release_name
 
-_HOPS = {"SUCCESS": ("ok", "done"), "RUNNING": ("running", "runs"), "WAITING": ("later", "not begun")}
+_HOPS = {"SUCCESS": ("ok", "done"), "RUNNING": ("running", "runs"), "WAITING": ("later", "not started")}
 
 
 def print_upgrade_path(client: Client, path: Document, *, as_json: bool) -> None:
@@ -29,20 +29,20 @@ def print_upgrade_path(client: Client, path: Document, *, as_json: bool) -> None
         rows.append((sheet.mark(state), f"hop {number}", _target(hop), words))
     sheet.blank().table([""] * 4, rows, indent=2).blank()
     if runs and path["waiting_for"]:
-        add_remedy(sheet, f"It waits for {path['waiting_for']}", indent=0)
+        add_remedy(sheet, f"Waiting for {path['waiting_for']}", indent=0)
     sheet.print()
 
 
 def _in_short(path: Document, name: str) -> tuple[str, str]:
     goal = _target(path["hops"][-1])
     if path["status"] == UpgradePathStatus.SUCCESS:
-        return "ok", f"{name} has reached {goal}."
+        return "ok", f"{name} was upgraded to {goal}."
     if path["status"] == UpgradePathStatus.RUNNING:
-        return "running", f"{name} is on its way to {goal}."
-    aborted = f"The upgrade path of {name} to {goal} is aborted"
+        return "running", f"{name} is being upgraded to {goal}."
+    aborted = f"The upgrade path of {name} to {goal} was aborted"
     if any(hop["status"] == TaskStatus.RUNNING for hop in path["hops"]):
-        return "running", f"{aborted}. Step {path['hop']} ends at its next safe point."
-    return "warn", f"{aborted}. No further hop begins."
+        return "running", f"{aborted}. Hop {path['hop']} stops at its next safe point."
+    return "warn", f"{aborted}. No further hops will start."
 
 
 def _target(hop: Document) -> str:

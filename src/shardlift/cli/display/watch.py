@@ -60,7 +60,7 @@ def watch_task(
     _print_end(last)
     if followed.task["status"] == TaskStatus.SUCCESS and followed.summary.get("state") in {"waiting", "needs_operator"}:
         follow_path = command("shardlift route watch {}", followed.told.get("cluster_name") or cluster_id)
-        say(f"its upgrade path has further hops; {next_step(session, follow_path)}")
+        say(f"its upgrade path has more hops; {next_step(session, follow_path)}")
     if as_json:
         print_json(followed.whole())
     return 0 if followed.task["status"] == TaskStatus.SUCCESS else 1
@@ -144,7 +144,7 @@ class _Watcher:
         if answer is not None:
             rejects = answer is WaitAction.REJECT
             if rejects:  # that may need a download
-                say("Shardlift checks the cluster, and gets the old version for the canary ...")
+                say("Checking the cluster and preparing the old version for the canary ...")
             try:
                 followed.update(self._client.post("tasks", followed.task["task_id"], answer))
             except ShardliftError as error:  # somebody else may just have ended the task
@@ -272,7 +272,7 @@ def _wait_for_hop(client: Client, path: Document, shown: int) -> Document:
             if redraws and (changed or time.monotonic() > told_s + _PATH_SUMMARY_S):
                 told, told_s = client.get("clusters", path["cluster_id"], "route", summary=True), time.monotonic()
             elif changed and said:
-                log(f"waits for {said}")
+                log(f"waiting for {said}")
             client.sleep(_LOOK_S)
             path = client.get("clusters", path["cluster_id"], "route")
     return path
@@ -286,7 +286,7 @@ def _draw_path(sheet: Sheet, path: Document) -> None:
         sheet.blank().text(summary["detail"], indent=2).blank()
         of_cluster(sheet, path["live"])
     elif path.get("waiting_for"):
-        sheet.headline("waiting", f"The upgrade path waits for {path['waiting_for']}")
+        sheet.headline("waiting", f"The upgrade path is waiting for {path['waiting_for']}")
 
 
 def _print_end_of_path(client: Client, ref: str, path: Document) -> None:
@@ -295,11 +295,11 @@ def _print_end_of_path(client: Client, ref: str, path: Document) -> None:
     if path["status"] == UpgradePathStatus.SUCCESS:  # its last hop has said so
         return
     if path["status"] != UpgradePathStatus.RUNNING:
-        _headline(sheet, "warn", f"The upgrade path of {ref} has ended after {done} of {len(hops)} hops.")
+        _headline(sheet, "warn", f"The upgrade path of {ref} ended after {done} of {len(hops)} hops.")
     elif done == path["hop"]:  # a hop that has failed has said what to do
         if summary := client.get("clusters", path["cluster_id"], "route", summary=True).get("summary"):
             _headline(sheet, summary["state"], f"{summary['sentence']}.")
             add_next_steps(sheet.text(summary["detail"], indent=2).blank(), summary, {})
         else:
-            _headline(sheet, "needs_operator", f"The upgrade path waits for {path['waiting_for']}")
+            _headline(sheet, "needs_operator", f"The upgrade path is waiting for {path['waiting_for']}")
     sheet.print()

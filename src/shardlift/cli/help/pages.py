@@ -53,7 +53,7 @@ def print_help(name: str, command: Any) -> None:
     sheet.text(usage(name, command), lead="Usage: ")
     if below := getattr(command, "commands", None):
         _entries(sheet, "Commands", [(word, _paragraphs(one)[0]) for word, one in below.items() if not one.hidden])
-        sheet.blank().text(f"`shardlift {name} COMMAND --help` has options and examples.").print()
+        sheet.blank().text(f"Run `shardlift {name} COMMAND --help` for options and examples.").print()
         return
     sheet.blank().text("Examples", style="bold")
     for example in examples(name):

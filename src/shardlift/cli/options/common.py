@@ -16,12 +16,12 @@ from shardlift.cli.options.completion import cluster_names
 from shardlift.errors import UsageError, wrong_value
 from shardlift.model import policy
 from shardlift.model.policy import here_words
-from shardlift.model.values import WrongValueError, listed, spelled
+from shardlift.model.values import WrongValueError, listed, match_keyword, spelled
 from shardlift.model.values.gates import GATE_NAMES, gate_limit, gate_pairs
 
 ROLES = {"data": "ess", "cold": "ess-cold", "client": "ess-client", "master": "ess-master"}
 _OTHER_ROLES = {"cluster-manager": "master", "manager": "master", "coordinating": "client", "data-cold": "cold"}
-ClusterRef = Annotated[str, typer.Argument(help="Name or id of the cluster.", autocompletion=cluster_names)]
+ClusterRef = Annotated[str, typer.Argument(help="Cluster name or ID.", autocompletion=cluster_names)]
 Gate = Annotated[
     list[str] | None,
     typer.Option("--gate", help="Limit that must hold before each node, such as search_latency_ms=200. Repeatable."),
@@ -31,15 +31,15 @@ Window = Annotated[
     typer.Option("--window", help='Maintenance window, such as "mon-fri 01:00-05:00 Europe/Berlin". Repeatable.'),
 ]
 ByHand = Annotated[
-    bool, typer.Option("--by-hand", help="Run the commands on the hosts yourself. Shardlift says which, and waits.")
+    bool, typer.Option("--by-hand", help="Run the commands on the hosts yourself. Shardlift prints them, and waits.")
 ]
 Downtime = Annotated[
     bool,
-    typer.Option("--downtime", help="Stop all nodes together, for a cluster that cannot go on while one is away."),
+    typer.Option("--downtime", help="Do a full-cluster restart: stop all nodes together. Required for a single node."),
 ]
 HostCommand = Annotated[
     str | None,
-    typer.Option(help="Program that works on the hosts of an adopted cluster; see `shardlift docs hosts`."),
+    typer.Option(help="Script that does the work on the hosts of an adopted cluster. See `shardlift docs hosts`."),
 ]
 
 
@@ -49,7 +49,7 @@ def _set_verbose(context: typer.Context, given: bool) -> bool:
     return given
 
 
-Verbose = Annotated[bool, typer.Option("--verbose", callback=_set_verbose, help="Show all sub-steps, too.")]
+Verbose = Annotated[bool, typer.Option("--verbose", callback=_set_verbose, help="Also show all sub-steps.")]
 
 
 def policy_body(
@@ -78,13 +78,14 @@ def words_of(command: str, option: str) -> list[str]:
         return shlex.split(command)
     except ValueError as error:
         raise UsageError(
-            f"the command cannot be split into words: {error}", field=option, value=command, remedy="check its quotes"
+            f"the command cannot be parsed: {error}", field=option, value=command, remedy="check its quoting"
         ) from None
 
 
 def types_of(text: str) -> str:
     """Return node types in the words of CSS. People also say `data` or `cluster_manager`. The server checks them."""
-    return ",".join(ROLES.get(_OTHER_ROLES.get(word, word), word) for word in map(spelled, listed(text)))
+    words = (match_keyword(one, (*_OTHER_ROLES, *ROLES.values())) for one in listed(text))
+    return ",".join(ROLES.get(_OTHER_ROLES.get(word, word), word) for word in words)
 
 
 def gates_of(words: Sequence[str]) -> dict[str, str]:
@@ -98,7 +99,7 @@ def gates_of(words: Sequence[str]) -> dict[str, str]:
         for name, value in pairs:
             if name in named:
                 raise UsageError(
-                    f"the gate {name} is given twice", field="--gate", value=word, remedy="give each name once"
+                    f"the gate {name} is specified twice", field="--gate", value=word, remedy="specify each gate once"
                 )
             named[name] = value
         with suppress(WrongValueError):

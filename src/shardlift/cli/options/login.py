@@ -17,21 +17,25 @@ from shardlift.cli.options.tokens import api_key_of, token_of
 from shardlift.config.reading import content_of, secret_of
 from shardlift.errors import UsageError
 
-User = Annotated[str | None, typer.Option(help="User of an existing cluster. Shardlift asks for the password.")]
-PasswordFile = Annotated[str | None, typer.Option(help="File with the password of --user; - for standard input.")]
-ApiKeyFile = Annotated[str | None, typer.Option(help="File with an encoded API key; - for standard input.")]
-TokenFile = Annotated[str | None, typer.Option(help="File with a bearer token; - for standard input.")]
+User = Annotated[str | None, typer.Option(help="Username for the cluster. Shardlift prompts for the password.")]
+PasswordFile = Annotated[str | None, typer.Option(help="File with the password for --user, or - for standard input.")]
+ApiKeyFile = Annotated[str | None, typer.Option(help="File with an encoded API key, or - for standard input.")]
+TokenFile = Annotated[str | None, typer.Option(help="File with a bearer token, or - for standard input.")]
 ClientCert = Annotated[Path | None, typer.Option(help="PEM file with a client certificate and its private key.")]
-Ca = Annotated[Path | None, typer.Option(help="PEM file of the authority that signed the cluster's certificates.")]
-Fingerprint = Annotated[str | None, typer.Option(help="SHA-256 of the one certificate to trust, instead of --ca.")]
+Ca = Annotated[Path | None, typer.Option(help="PEM file with the CA that signed the cluster's certificates.")]
+Fingerprint = Annotated[
+    str | None, typer.Option(help="SHA-256 fingerprint of the certificate to trust, instead of --ca.")
+]
 Ssh = Annotated[
     str | None,
-    typer.Option(metavar="USER@", help="Work on the hosts over SSH, as this user. With --compose: USER@HOST."),
+    typer.Option(metavar="USER@", help="Manage the hosts over SSH, as this user. With --compose: USER@HOST."),
 ]
 SudoPasswordFile = Annotated[
-    str | None, typer.Option(help="File with the password that sudo wants on the hosts; - for standard input.")
+    str | None, typer.Option(help="File with the sudo password for the hosts, or - for standard input.")
 ]
-Insecure = Annotated[bool, typer.Option("--insecure", help="Accept any certificate. Others could read the login.")]
+Insecure = Annotated[
+    bool, typer.Option("--insecure", help="Accept any certificate. The credentials could be intercepted.")
+]
 
 
 def access_of(
@@ -50,15 +54,19 @@ def access_of(
     for url in urls.split(","):
         if "@" in url:
             raise UsageError(
-                "the URL has a login, and everyone on this machine can read the arguments of a command",
+                "the URL contains credentials, and every user on this machine can see command-line arguments",
                 field="URL",
-                remedy="give the user with --user; Shardlift asks for the password",
+                remedy="specify the username with --user; Shardlift prompts for the password",
             )
-    _refuse_password(user, "--user", "Shardlift asks for the password, or reads it from --password-file")
+    _refuse_password(user, "--user", "Shardlift prompts for the password, or reads it from --password-file")
     logins = {"--user": user, "--api-key-file": api_key_file, "--token-file": token_file}
     given = [name for name, value in logins.items() if value is not None]
     if len(given) > 1:
-        raise UsageError(f"{given[0]} and {given[1]} are different logins", field=given[1], remedy="give one of them")
+        raise UsageError(
+            f"{given[0]} and {given[1]} are different authentication methods",
+            field=given[1],
+            remedy="specify only one of them",
+        )
     return {
         "urls": urls.split(",") if urls else [],
         "authorization": _authorization(user, password_file, api_key_file, token_file),
@@ -74,7 +82,7 @@ def ssh_login(ssh: str | None, sudo_password_file: str | None) -> Document | Non
     if ssh is None:
         if sudo_password_file is not None:
             raise UsageError(
-                "a sudo password is only for hosts that Shardlift logs in to",
+                "a sudo password requires host access",
                 field="--sudo-password-file",
                 value=sudo_password_file,
                 remedy="add --ssh USER@ or --here",
@@ -83,10 +91,10 @@ def ssh_login(ssh: str | None, sudo_password_file: str | None) -> Document | Non
     _refuse_password(ssh.partition("@")[0], "--ssh", "Shardlift logs in with your SSH keys")
     if not ssh.endswith("@"):
         raise UsageError(
-            f"--ssh {ssh} is not a user with an @ behind it",
+            f"--ssh {ssh} is not in the form USER@",
             field="--ssh",
             value=ssh,
-            remedy="give `--ssh ops@`; the cluster itself says which hosts it has",
+            remedy="specify `--ssh ops@`; Shardlift gets the hosts from the cluster",
         )
     password = _secret(sudo_password_file, "--sudo-password-file", "SHARDLIFT_SUDO_PASSWORD")
     return {"user": ssh[:-1] or None, "sudo_password": password}
@@ -95,7 +103,7 @@ def ssh_login(ssh: str | None, sudo_password_file: str | None) -> Document | Non
 def host_access(ssh: str | None, sudo_password_file: str | None, *, here: bool, compose: str | None) -> Document:
     """Return the fields of an adoption that lead to the hosts. An older server would refuse empty new fields."""
     if here and ssh is not None:
-        raise UsageError("--here and --ssh exclude each other", field="--here", remedy="give one of them")
+        raise UsageError("--here and --ssh cannot be combined", field="--here", remedy="specify only one of them")
     if compose is None:
         return {"ssh": ssh_login("@" if here else ssh, sudo_password_file)} | ({"here": True} if here else {})
     if ssh is None:
@@ -105,7 +113,10 @@ def host_access(ssh: str | None, sudo_password_file: str | None, *, here: bool, 
     login = ssh_login(f"{user}@", sudo_password_file)
     if not host:
         raise UsageError(
-            "with --compose, --ssh needs the Docker host", field="--ssh", value=ssh, remedy="give `--ssh USER@HOST`"
+            "with --compose, --ssh must include the Docker host",
+            field="--ssh",
+            value=ssh,
+            remedy="specify `--ssh USER@HOST`",
         )
     return {"ssh": login, "compose": {"directory": compose, "host": host.strip("[]")}}
 
@@ -114,9 +125,9 @@ def _refuse_password(user: str | None, option: str, instead: str) -> None:
     """Raise UsageError for `USER:PASSWORD`, as curl takes it. No user's name has a colon."""
     if user is not None and ":" in user:
         raise UsageError(
-            f"{option} has a password, and everyone on this machine can read the arguments of a command",
+            f"{option} contains a password, and every user on this machine can see command-line arguments",
             field=option,
-            remedy=f"give only the user; {instead}",
+            remedy=f"specify only the username; {instead}",
         )
 
 
@@ -138,12 +149,12 @@ def _authorization(
 def _ask(user: str) -> str:
     if not at_terminal():
         raise UsageError(
-            f"nobody can type the password of {user}",
+            f"cannot prompt for the password of {user} without a terminal",
             field="--user",
             value=user,
-            remedy="give --password-file FILE, or set SHARDLIFT_CLUSTER_PASSWORD",
+            remedy="specify --password-file FILE, or set SHARDLIFT_CLUSTER_PASSWORD",
         )
-    return str(typer.prompt(f"Password of {user}", hide_input=True, err=True))
+    return str(typer.prompt(f"Password for {user}", hide_input=True, err=True))
 
 
 def _secret(
@@ -157,7 +168,10 @@ def _secret(
     name = "standard input" if file == "-" else file
     secret = read(content_of(file, option), name, option)
     if secret[0] == secret[-1] and secret[0] in "\"'" and len(secret) > 1:
-        say(f"warning: the secret in {name} begins and ends with {secret[0]}. Shardlift takes that for a part of it")
+        say(
+            f"warning: the secret in {name} starts and ends with {secret[0]}. Shardlift treats that as part of the "
+            "secret"
+        )
     return secret
 
 
@@ -171,5 +185,5 @@ def _pem(file: Path, option: str) -> str:
             f"{file} has no usable certificate: {error}",
             field=option,
             value=str(file),
-            remedy="give a PEM file; Elasticsearch writes config/certs/http_ca.crt",
+            remedy="specify a PEM file; Elasticsearch creates config/certs/http_ca.crt",
         ) from None

@@ -33,7 +33,7 @@ def read_query_file(file: Path) -> dict[str, object]:
                 problem = f"has more than {size(FILE_BYTES_MAX)} that are not slow log entries"
                 raise invalid(problem, "keep a few searches of each kind")
     except (gzip.BadGzipFile, zlib.error, EOFError) as error:
-        raise invalid(f"is a damaged gzip file: {error}", "copy it again") from None
+        raise invalid(f"is a corrupt gzip file: {error}", "copy it again") from None
     except OSError as error:
         raise invalid(f"cannot be read: {error.strerror}", "specify a file with searches") from None
     sampling = {"gaps": list(sampler.gaps.items()), "skipped": [asdict(one) for one in sampler.skipped]}

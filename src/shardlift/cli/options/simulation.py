@@ -11,10 +11,10 @@ from shardlift.model.values import WrongValueError
 from shardlift.model.values.numbers import size
 
 Data = Annotated[
-    str | None, typer.Option(help="Simulated cluster: size of all primaries, such as 50GiB. Default 1GiB.")
+    str | None, typer.Option(help="Simulated cluster: total size of all primaries, such as 50GiB. Default 1GiB.")
 ]
 Indices = Annotated[int | None, typer.Option(help="Simulated cluster: number of indices. Default 5.")]
-Replicas = Annotated[int | None, typer.Option(help="Simulated cluster: replicas of each shard. Default 1.")]
+Replicas = Annotated[int | None, typer.Option(help="Simulated cluster: number of replicas. Default 1.")]
 Speed = Annotated[
     float | None, typer.Option(help="Simulated cluster: how many times faster than real time. Default 60.")
 ]

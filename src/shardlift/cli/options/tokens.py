@@ -45,7 +45,7 @@ def _answer(content: bytes, file: str, field: str) -> dict[str, Any] | None:
         found = json.loads(text_of(content))
     except json.JSONDecodeError as error:
         if error.doc.lstrip().startswith("{"):
-            raise _unusable(file, field, f"its JSON is broken in line {error.lineno}") from None
+            raise _unusable(file, field, f"it has invalid JSON on line {error.lineno}") from None
         return None
     except ValueError:
         return None
@@ -62,11 +62,11 @@ def _bare(content: bytes, file: str, field: str) -> str:
 def _sendable(text: str, file: str, field: str) -> str:
     secret = text.strip()
     if not _SENDABLE.fullmatch(secret):
-        raise _unusable(file, field, "it has spaces, or characters that no key has" if secret else "it is empty")
+        raise _unusable(file, field, "it contains spaces or invalid characters" if secret else "it is empty")
     return secret
 
 
 def _unusable(file: str, field: str, why: str) -> UsageError:
     return UsageError(
-        f"{file} has no usable secret: {why}", field=field, value=file, remedy="write only the secret into it"
+        f"{file} has no usable secret: {why}", field=field, value=file, remedy="put only the secret in the file"
     )

@@ -65,10 +65,10 @@ class Rejoin:
         hook_answer = await return_clients(ctx)
         unrepaired = await self._repair(ctx) if ctx.node.name == self._downtime.task.total[-1] else ()
         notes += unrepaired
-        clients = f" Clients use it again: {hook_answer}." if hook_answer else ""
+        clients = f" It is receiving client traffic again: {hook_answer}." if hook_answer else ""
         noted = f" Note: {'; '.join(notes)}." if notes else ""
         return Outcome(
-            f"The node is back as {member.engine} {member.version}; the cluster is {status}.{clients}{noted}",
+            f"The node rejoined running {member.engine} {member.version}; the cluster is {status}.{clients}{noted}",
             {"version": str(member.version), "ephemeral_id": member.ephemeral_id, "status": str(status)}
             | emptied
             | ({"hook_said": hook_answer} if hook_answer else {})
@@ -78,7 +78,7 @@ class Rejoin:
     async def _all_joined(self, ctx: StepContext) -> NodeSeen:
         """Return the node as a member, once all are. Before that, the engine would rebuild the copies of the late."""
         missing, members = self._downtime.nodes, dict[str, NodeSeen]()
-        await ctx.report({"waiting_for": "all nodes to form their cluster"})
+        await ctx.report({"waiting_for": "all nodes to form the cluster"})
         async for _ in ctx.rounds(ctx.settings.rejoin_timeout_s, pause_last_s=10 * JOIN_PAUSE_S):
             try:
                 members = {member.name: member for member in await ctx.engine.nodes()}
@@ -90,13 +90,17 @@ class Rejoin:
             await require_not_stray(ctx.engine, missing)
             for node in () if ctx.policy.operated else missing:
                 if await ctx.hosts.process(node) is None:
-                    what = f"the engine process of {node.name} ended before it joined the cluster"
-                    raise await engine_ended(ctx, node, what, remedy="fix the cause that the log names, then retry")
-        why = await why_missing(ctx.engine, missing[0], ctx.cluster.nodes, members) if members else "it has no master"
+                    what = f"the engine process on {node.name} exited before it joined the cluster"
+                    raise await engine_ended(ctx, node, what, remedy="fix the cause shown in the log, then try again")
+        why = (
+            await why_missing(ctx.engine, missing[0], ctx.cluster.nodes, members)
+            if members
+            else "the cluster has no master"
+        )
         raise StepFailedError(
             f"{some([node.name for node in missing])} did not join the cluster within "
             f"{ctx.settings.rejoin_timeout_s:.0f} s{f': {why}' if why else ''}",
-            remedy="see the logs of the nodes, then retry",
+            remedy="check the node logs, then try again",
         )
 
 
@@ -118,7 +122,7 @@ async def _wait_for_state_recovery(ctx: StepContext) -> None:
 
 async def _primaries_started(ctx: StepContext, progress: Mapping[str, object]) -> Health:
     """Wait until the cluster is not red. Raises StepFailedError after `rejoin_timeout_s` in which no copy recovers."""
-    why, moved_s = "the cluster did not answer", ctx.clock.elapsed_s()
+    why, moved_s = "the cluster did not respond", ctx.clock.elapsed_s()
     async for _ in ctx.rounds(math.inf, pause_last_s=JOIN_PAUSE_S):
         if ctx.clock.elapsed_s() - moved_s >= ctx.settings.rejoin_timeout_s:
             break
@@ -129,11 +133,12 @@ async def _primaries_started(ctx: StepContext, progress: Mapping[str, object]) -
             continue
         if health.status is not Health.RED:
             return health.status
-        if (now := f"{health.active_shards} copies are started, {health.unassigned} unassigned") != why:
+        if (now := f"{health.active_shards} shard copies are started, {health.unassigned} are unassigned") != why:
             why, moved_s = now, ctx.clock.elapsed_s()
             waits = {"waiting_for": f"all primaries to start: {why}", "shards_left": health.unassigned}
             await ctx.report({**progress, **waits})
     raise StepFailedError(
-        f"not all primaries have started, and none has for {ctx.settings.rejoin_timeout_s:.0f} s: {why}",
-        remedy="GET _cluster/allocation/explain gives the reason; fix it, then retry",
+        f"some primaries have not started, and there has been no progress for {ctx.settings.rejoin_timeout_s:.0f} s: "
+        f"{why}",
+        remedy="find the cause with GET _cluster/allocation/explain, fix it, then try again",
     )

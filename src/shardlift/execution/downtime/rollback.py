@@ -69,12 +69,15 @@ async def require_same_nodes(cluster: Cluster, engine: Engine, names: Collection
         present |= {member.name for member in await engine.nodes()}
     if new := sorted(present - {*names}):
         raise RefusedError(
-            f"cluster {cluster.name} cannot roll back: {some(new)} joined after the upgrade, and kept no files",
-            remedy=f"stop {some(new)} for good, and adopt the cluster again if Shardlift lists it; or {_ELSE_SNAPSHOT}",
+            f"cluster {cluster.name} cannot be rolled back: {some(new)} joined after the upgrade, and no rollback "
+            "data exists there",
+            remedy=f"stop {some(new)} permanently, and adopt the cluster again if Shardlift still lists it; or "
+            f"{_ELSE_SNAPSHOT}",
         )
     if gone := sorted({*names} - known):
         raise RefusedError(
-            f"cluster {cluster.name} cannot roll back: {some(gone)} left after the upgrade, and all nodes must return",
+            f"cluster {cluster.name} cannot be rolled back: {some(gone)} left after the upgrade, and a rollback "
+            "requires all nodes",
             remedy=f"start {some(gone)}, and adopt the cluster again; or {_ELSE_SNAPSHOT}",
         )
 
@@ -89,14 +92,16 @@ class RollbackSteps:
 
     @property
     def steps(self) -> Steps:
-        with_files = not_needed("it has returned with the kept files")
+        with_files = not_needed("it was restored with the rollback data")
         return {
-            SubStep.DATA_MIGRATION: not_needed("the node returns to its kept data"),
+            SubStep.DATA_MIGRATION: not_needed("the node's data is restored from the rollback data"),
             SubStep.SAFETY_CHECK: self._verify,
             SubStep.MASTER_HANDOVER: not_needed("all nodes stop"),
             SubStep.TRAFFIC_REMOVAL: traffic_removal,
-            SubStep.ALLOCATION_HOLD: not_needed("replicas wait in the kept cluster state"),
-            SubStep.CONFIGURATION_BACKUP: not_needed("the configuration from before the upgrade is kept"),
+            SubStep.ALLOCATION_HOLD: not_needed("the restored cluster state already holds the replicas"),
+            SubStep.CONFIGURATION_BACKUP: not_needed(
+                "the rollback data contains the configuration from before the upgrade"
+            ),
             SubStep.NODE_SHUTDOWN: self._shutdown,
             SubStep.NODE_REPLACEMENT: self._return,
             SubStep.CONFIGURATION_RESTORATION: with_files,
@@ -113,13 +118,13 @@ class RollbackSteps:
                 await record_exposed(ctx, self._downtime.journal, self._key)
         await ctx.keeper.verify_kept(ctx.node, key=self._key)
         return Outcome(
-            f"The host has all that {ctx.image.reference} needs, and no kept file has changed.",
+            f"The rollback data for {ctx.image.reference} is complete and unchanged.",
             {RAN: await ctx.hosts.process(ctx.node) is not None},
         )
 
     async def _require_kept(self, ctx: StepContext) -> None:
         if ctx.cluster.kept is None or ctx.cluster.kept.task_id != self._key:
-            raise StepFailedError("the kept files are freed", remedy=f"abort this task; {_ELSE_SNAPSHOT}")
+            raise StepFailedError("the rollback data has been deleted", remedy=f"abort this task; {_ELSE_SNAPSHOT}")
 
     async def _shutdown(self, ctx: StepContext) -> Outcome:
         await self._require_kept(ctx)
@@ -132,9 +137,9 @@ class RollbackSteps:
         ran = await ctx.hosts.process(ctx.node) is not None
         if ran or not await ctx.keeper.data_untouched(ctx.node, key=self._key):
             raise StepFailedError(
-                "someone has started the node, so it may have accepted writes that a rollback would lose",
+                "the node was started outside Shardlift, so it may have accepted writes that a rollback would lose",
                 remedy=advise(
-                    "if you can do without them, run `{}`", command("shardlift task rollback {}", ctx.cluster.name)
+                    "if you can afford to lose them, run `{}`", command("shardlift task rollback {}", ctx.cluster.name)
                 ),
             )
 
@@ -142,11 +147,11 @@ class RollbackSteps:
         await self._require_kept(ctx)
         # After each further stop, the node returns anew.
         attempt = f"{ctx.task_id}-{self._downtime.rows[ctx.node.name, SubStep.NODE_SHUTDOWN].attempts}"
-        await ctx.report({"waiting_for": f"the host to return to {ctx.image.reference} and the kept data"})
+        await ctx.report({"waiting_for": f"the host to restore {ctx.image.reference} and its data"})
         ctx.check_lease()
         await ctx.keeper.return_to_kept(ctx.node, key=self._key, attempt=attempt)
         return Outcome(
-            f"The node has {ctx.image.reference} again, with the data and the configuration of its stop.",
+            f"Restored {ctx.image.reference}, with the data and configuration from before the upgrade.",
             {"image_id": ctx.image.id},
         )
 

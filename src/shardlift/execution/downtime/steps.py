@@ -55,7 +55,7 @@ class DowntimeSteps:
         async def unless_down(ctx: StepContext) -> Outcome:
             if await self._downtime.in_service():
                 return await work(ctx)
-            return Outcome("Not needed: the downtime has begun.", identity_in(ctx.evidence_of(step)))
+            return Outcome("Not needed: the cluster is already down.", identity_in(ctx.evidence_of(step)))
 
         return unless_down
 
@@ -67,10 +67,12 @@ class DowntimeSteps:
         kept = self._kept()
         async with self._turn:
             await self._downtime.journal.keeping(kept)
-        await ctx.report({"waiting_for": f"the host to keep {kept.release}"})
+        await ctx.report({"waiting_for": f"the host to save {kept.release} for a rollback"})
         ctx.check_lease()
         await ctx.keeper.keep_release(ctx.node, key=ctx.task_id)
-        return Outcome(f"No shard copy moves. The host keeps {kept.release}, with its plugins and its configuration.")
+        return Outcome(
+            f"No shards are relocated. Saved {kept.release} for a rollback, with its plugins and configuration."
+        )
 
     def _kept(self, size_bytes: int = 0) -> Kept:
         downtime, task, cluster = self._downtime, self._downtime.task, self._downtime.context.cluster
@@ -90,7 +92,7 @@ class DowntimeSteps:
 
     async def _allocation_hold(self, ctx: StepContext) -> Outcome:
         if ctx.node.name != self._first:
-            return Outcome("Replicas wait for all nodes to return.")
+            return Outcome("Replicas are held until all nodes rejoin.")
         return await allocation_hold(ctx)
 
     async def _shutdown(self, ctx: StepContext) -> Outcome:
@@ -101,12 +103,12 @@ class DowntimeSteps:
             return stopped
         if self._downtime.changed:
             return replace(stopped, evidence={**ctx.evidence_of(SubStep.NODE_SHUTDOWN), **stopped.evidence})
-        await ctx.report({"waiting_for": "the host to keep the data folder"})
+        await ctx.report({"waiting_for": "the host to save the data directory for a rollback"})
         ctx.check_lease()
         kept_bytes = self._kept_bytes[ctx.node.name] = await ctx.keeper.keep_data(ctx.node, key=ctx.task_id)
         await self._after_last_tree(ctx)
         return Outcome(
-            f"{stopped.desc} The host keeps its data ({size(kept_bytes)}).",
+            f"{stopped.desc} Saved its data for a rollback ({size(kept_bytes)}).",
             {**stopped.evidence, _KEPT_BYTES: kept_bytes},
         )
 
@@ -121,8 +123,8 @@ class DowntimeSteps:
         untouched = await on_each(others, lambda node: ctx.keeper.data_untouched(node, key=ctx.task_id))
         if ran := [node.name for node, same in zip(others, untouched, strict=True) if not same]:
             raise StepFailedError(
-                f"someone started {some(ran)} before all nodes had stopped, so the kept data does not fit together",
-                remedy="retry, and start no node until the task has ended",
+                f"{some(ran)} was started before all nodes had stopped, so the rollback data is inconsistent",
+                remedy="try again, and do not start any node until the task has finished",
             )
         await downtime.journal.keeping(self._kept(sum(sizes.values())))
 

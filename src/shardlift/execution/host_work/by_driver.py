@@ -31,7 +31,7 @@ class ByDriver:
         plugins = [f"{plugin.name} {plugin.version}" for plugin in backup.plugins]
         content = f"{counted(len(backup.files), 'file')} and {counted(len(plugins), 'plugin name')}"
         return Outcome(
-            f"The backup has {content}, sha256 {backup.digest[:12]}.",
+            f"Backed up {content}, sha256 {backup.digest[:12]}.",
             {"digest": backup.digest, "plugins": plugins},
         )
 
@@ -41,32 +41,33 @@ class ByDriver:
         if not ctx.restarts and (ctx.policy.downtime or ctx.image.version.major != ctx.cluster.version.major):
             ctx.check_lease()
             await ctx.driver.stop_dashboards()
-        await ctx.report({"waiting_for": "the engine process to end", STOPPING: True})
+        await ctx.report({"waiting_for": "the engine process to exit", STOPPING: True})
         ctx.check_lease()
         stopped = await ctx.driver.stop(ctx.node, timeout_s=ctx.settings.stop_timeout_s)
         evidence: dict[str, object] = {"killed": stopped.killed, "took_s": round(stopped.took_s, 3)}
         if stopped.already:
-            return Outcome("The engine process had ended before.", evidence)
+            return Outcome("The engine process had already exited.", evidence)
         if stopped.killed:
             return Outcome(
-                f"The engine process did not end within {ctx.settings.stop_timeout_s:.0f} s of SIGTERM and was killed.",
+                f"The engine process did not exit within {ctx.settings.stop_timeout_s:.0f} s of SIGTERM, and was "
+                "killed.",
                 evidence,
             )
-        return Outcome(f"The engine process ended {stopped.took_s:.1f} s after SIGTERM.", evidence)
+        return Outcome(f"The engine process exited {stopped.took_s:.1f} s after SIGTERM.", evidence)
 
     async def script_and_reboot(self, ctx: StepContext) -> Outcome:
         evidence: dict[str, object] = {}
         done = []
         if ctx.policy.script:
             evidence = await _run_script(ctx)
-            done.append(f"Your script {ctx.policy.script} has ended well after {evidence['took_s']} s.")
+            done.append(f"Your script {ctx.policy.script} succeeded after {evidence['took_s']} s.")
         if ctx.policy.reboot:
             begun_s = ctx.clock.elapsed_s()
             await ctx.report({"waiting_for": "the host to reboot"})
             ctx.check_lease()
             await ctx.machines.reboot(ctx.node, key=ctx.task_id, timeout_s=ctx.settings.reboot_timeout_s)
             evidence["reboot_s"] = round(ctx.clock.elapsed_s() - begun_s, 3)
-            done.append("The host has rebooted.")
+            done.append("The host rebooted.")
         return Outcome(" ".join(done), evidence)
 
     async def replace(self, ctx: StepContext) -> Outcome:
@@ -78,20 +79,21 @@ class ByDriver:
                 await ctx.machines.set_enabled(ctx.node, key=ctx.task_id, enabled=False)
                 await ctx.relocate(host.address)
             return Outcome(
-                f"The node goes on at {host.name} ({host.address}). Its old host keeps engine and data for now.",
+                f"The node now runs on {host.name} ({host.address}). The engine and data remain on its old host for "
+                "now.",
                 {"host": host.name, "address": host.address, "fresh_data": True},
             )
         await confirm_data_paths(ctx)  # an earlier release may have stopped the node
         changed = await ctx.driver.switch(ctx.node, ctx.image, key=ctx.task_id, fresh_data=ctx.plan.fresh_data)
-        engine = f"The node's engine is {ctx.image.reference} ({ctx.image.display_name})"
+        engine = f"Installed {ctx.image.reference} ({ctx.image.display_name})"
         if ctx.plan.takes_over:
             await take_over(ctx)
             return Outcome(
-                f"{engine}. It has the data folder of the spare node {ctx.plan.spare}, which has stopped.",
+                f"{engine}. The node took over the data directory of the stopped spare node {ctx.plan.spare}.",
                 {"image_id": ctx.image.id, "fresh_data": False, "spare": ctx.plan.spare},
             )
-        data = "its data path is empty" if ctx.plan.fresh_data else "it keeps its data path"
-        done = "" if changed else " Shardlift had already switched it."
+        data = "its data path is empty" if ctx.plan.fresh_data else "its data path is unchanged"
+        done = "" if changed else " It had already been switched."
         return Outcome(f"{engine}, {data}.{done}", {"image_id": ctx.image.id, "fresh_data": ctx.plan.fresh_data})
 
     async def restore(self, ctx: StepContext) -> Outcome:
@@ -108,12 +110,12 @@ class ByDriver:
         if ctx.plan.to_zone is not None:
             parts.append(f"its zone is {ctx.plan.to_zone}")
         if diffs and not restored.translated:
-            parts.append(f"Shardlift has changed {counted(len(diffs), 'file')}")
-        parts = parts or ["no setting had to change"]
+            parts.append(f"{counted(len(diffs), 'file')} changed")
+        parts = parts or ["no settings had to change"]
         if restored.kept:
             parts.append(f"changed files carried over: {', '.join(restored.kept)}")
         return Outcome(
-            f"The configuration is back: {'; '.join(parts)}.",
+            f"Restored the configuration: {'; '.join(parts)}.",
             {"translated": list(restored.translated), "kept": list(restored.kept), "diffs": list(diffs)},
         )
 
@@ -122,9 +124,9 @@ class ByDriver:
         missing = missing_plugins(ctx.evidence_of(SubStep.CONFIGURATION_BACKUP), ctx.image, now)
         if missing:
             raise StepFailedError(
-                "the target image lacks plugins that the node had",
+                "the target image is missing plugins that the node had",
                 evidence={"missing": missing},
-                remedy="use an image that has them, or remove them from the node's configuration, then retry",
+                remedy="use an image that includes them, or remove them from the node's configuration, then try again",
             )
         return Outcome(
             f"{len(now)} plugins are installed." if now else "Not needed: the node has no plugins.",
@@ -134,13 +136,13 @@ class ByDriver:
     async def start(self, ctx: StepContext) -> Outcome:
         begun_s = ctx.clock.elapsed_s()
         process = await ctx.driver.start(ctx.node)
-        await ctx.report({"waiting_for": "the engine to answer HTTP", "pid": process.pid})
+        await ctx.report({"waiting_for": "the engine to respond over HTTP", "pid": process.pid})
         look_at_s = 0.0
         async for _ in ctx.rounds(ctx.settings.boot_timeout_s, pause_last_s=BOOT_PAUSE_S):
             if await ctx.engine.answers(ctx.node.name):
                 boot_s = ctx.clock.elapsed_s() - begun_s
                 return Outcome(
-                    f"The engine runs as process {process.pid} and answers after {boot_s:.1f} s.",
+                    f"The engine is running as process {process.pid}, and responded after {boot_s:.1f} s.",
                     {"pid": process.pid, "started_at_s": process.started_at_s, "boot_s": round(boot_s, 3)},
                 )
             asked_s = ctx.clock.elapsed_s()
@@ -149,13 +151,13 @@ class ByDriver:
             alive = await ctx.hosts.process(ctx.node) is not None
             look_at_s = asked_s + max(_PROCESS_LOOK_S, READING_REST * (ctx.clock.elapsed_s() - asked_s))
             if not alive:
-                what = "the engine process ended before it answered"
-                remedy = "fix the cause that the log names, then retry: Shardlift repeats only this sub-step"
+                what = "the engine process exited before it responded"
+                remedy = "fix the cause shown in the log, then try again: Shardlift repeats only this sub-step"
                 raise await engine_ended(ctx, ctx.node, what, remedy=remedy, pid=process.pid)
         raise StepFailedError(
-            f"the engine did not answer within {ctx.settings.boot_timeout_s:.0f} s",
+            f"the engine did not respond within {ctx.settings.boot_timeout_s:.0f} s",
             evidence={"pid": process.pid, "log": list(await ctx.hosts.log_tail(ctx.node))},
-            remedy="see the log; if the machine is only slow raise SHARDLIFT_BOOT_TIMEOUT_S, then retry",
+            remedy="check the log; if the machine is just slow, increase SHARDLIFT_BOOT_TIMEOUT_S, then try again",
         )
 
     async def finish(self, ctx: StepContext) -> None:
@@ -183,7 +185,7 @@ async def _leave_note(ctx: StepContext) -> None:
 
 async def _run_script(ctx: StepContext) -> dict[str, object]:
     script = script_of(ctx.policy.script)
-    await ctx.report({"waiting_for": f"your script {ctx.policy.script} to end on the host"})
+    await ctx.report({"waiting_for": f"your script {ctx.policy.script} to finish on the host"})
     ctx.check_lease()
     ended = await ctx.driver.run_script(
         ctx.node,
@@ -193,11 +195,11 @@ async def _run_script(ctx: StepContext) -> dict[str, object]:
         timeout_s=ctx.settings.host_command_timeout_s,
     )
     if ended.code != 0:
-        end = "did not end in time" if ended.code is None else f"ended with code {ended.code}"
+        end = "timed out" if ended.code is None else f"exited with code {ended.code}"
         raise StepFailedError(
             f"your script {ctx.policy.script} {end} on the host of {named(ctx.node.name)}{said(ended.output)}",
             evidence=ended.evidence,
-            remedy="repair the script or the host, then retry: Shardlift runs it again there",
+            remedy="fix the script or the host, then try again: Shardlift runs the script again",
         )
     return ended.evidence
 
@@ -207,7 +209,7 @@ async def _require_not_red(ctx: StepContext) -> None:
     health = await ctx.engine.health()
     if health.status is Health.RED:
         raise StepFailedError(
-            "the cluster is red while the node is down, so the node keeps its data",
+            "the cluster is red while the node is down, so Shardlift did not empty the node",
             evidence={"unassigned": health.unassigned},
-            remedy="start the node again with its old engine, see what is missing, then retry",
+            remedy="start the node with its old engine, check which shards are missing, then try again",
         )

@@ -49,19 +49,19 @@ class ByHand(ByOthers):
                 members = await members_of(ctx)
                 if await is_gone(ctx, members):
                     return Outcome(
-                        "Someone has stopped the node.", {"todo": todo, "commands": list(get_commands(todo))}
+                        "The node was stopped manually.", {"todo": todo, "commands": list(get_commands(todo))}
                     )
                 if members is None:
                     continue
                 if not todo or not ctx.plan.fresh_data:  # a node that stops no longer says where its data is
                     todo = await _todo(ctx, members.get(ctx.node.name))
                 if await watch.may_stop():
-                    then = "Shardlift continues when the node is back"
+                    then = "Shardlift continues when the node has rejoined"
                     await _ask(ctx, f"you: on {named(ctx.node.name)}, {todo}. {then}", todo)
-        raise AssertionError("such a wait has no end")
+        raise AssertionError("this wait never ends")
 
     async def replace(self, _ctx: StepContext) -> Outcome:
-        return Outcome("Left to the person who works on the host.")
+        return Outcome("Done manually on the host.")
 
     script_and_reboot = replace
 
@@ -79,21 +79,23 @@ class ByHand(ByOthers):
                 if member is not None and has_stopped(ctx, member):
                     if await watch.may_stop():
                         running = f"{member.engine}:{member.version}"
-                        reason = f"you: {named(ctx.node.name)} came back as {running}, not as {ctx.image.reference}"
+                        reason = (
+                            f"you: {named(ctx.node.name)} rejoined running {running} instead of {ctx.image.reference}"
+                        )
                         await _ask(ctx, f"{reason}: {todo}", todo, came_back_as=running)
                 elif member is None and (stray := await why_stray(ctx.engine, ctx.node)):
                     await _ask(ctx, f"you: {stray}", "", problem=stray, **{WITHOUT_DATA: "true"})
                 elif gone := await _others_down(ctx, members):
-                    state = "does not answer; if it has stopped," if members is None else "has stopped, too;"
-                    await _ask_to_fix(ctx, f"{', '.join(map(named, gone))} {state} start it again at once")
+                    state = "is not responding; if it has stopped," if members is None else "has also stopped;"
+                    await _ask_to_fix(ctx, f"{', '.join(map(named, gone))} {state} start it again immediately")
                 elif members is not None and (
                     why := await why_missing(ctx.engine, ctx.node, ctx.cluster.nodes, members)
                 ):
                     await _ask_to_fix(ctx, why)
                 else:
-                    await _ask(ctx, f"{named(ctx.node.name)} to come back as {ctx.image.reference}", todo)
+                    await _ask(ctx, f"{named(ctx.node.name)} to rejoin running {ctx.image.reference}", todo)
             await another_joins(ctx, members)
-        raise AssertionError("such a wait has no end")
+        raise AssertionError("this wait never ends")
 
 
 class _Watch:
@@ -116,7 +118,7 @@ class _Watch:
             self._read_at_s = begun_s + READING_REST * (ctx.clock.elapsed_s() - begun_s)
             await self._hold(held=self._problem is None)
         if self._problem is not None:
-            await _ask_to_fix(ctx, f"leave {named(ctx.node.name)} running for now: {self._problem}")
+            await _ask_to_fix(ctx, f"do not stop {named(ctx.node.name)} yet: {self._problem}")
         return self._problem is None
 
     async def _read_problem(self) -> str | None:
@@ -133,7 +135,7 @@ class _Watch:
             return await self._copies_would_not_return()
         late = await move_late_copies(ctx)
         if late.leaving:
-            return f"Shardlift waits for {late.waiting_for}"
+            return f"Shardlift is waiting for {late.waiting_for}"
         return f"{problem.message}; remedy: {(late.stuck or problem.findings)[0].remedy}"
 
     async def _copies_would_not_return(self) -> str | None:
@@ -215,8 +217,8 @@ async def _respect_abort(ctx: StepContext) -> None:
     """End the task if somebody wants it. The node is down, and perhaps nobody can start it."""
     if (await ctx.control()).aborting:
         raise StepFailedError(
-            f"an operator aborted the task while {named(ctx.node.name)} was not back as {ctx.image.reference}",
-            remedy=f"start {named(ctx.node.name)} again; then begin a new upgrade",
+            f"an operator aborted the task before {named(ctx.node.name)} had rejoined running {ctx.image.reference}",
+            remedy=f"start {named(ctx.node.name)}, then start a new upgrade",
         )
 
 

@@ -16,7 +16,7 @@ class ByOthers:
     """Skips backup, configuration and plugins: whoever replaces the engine takes care of them."""
 
     async def backup(self, _ctx: StepContext) -> Outcome:
-        return Outcome("Left to the person or the program that works on the host.")
+        return Outcome("Left to the operator or the host command.")
 
     restore = plugins = finish = backup
 
@@ -50,7 +50,7 @@ async def arrival(ctx: StepContext, member: NodeSeen | None) -> Outcome | None:
         return None
     if (member.engine, member.version) != (ctx.image.engine, ctx.image.version):
         return None
-    back = f"The node is back as {member.engine} {member.version}"
+    back = f"The node rejoined running {member.engine} {member.version}"
     if ctx.plan.host is not None:
         await ctx.relocate(_host(member.address))
     elif ctx.node.rest_url is not None:  # adopted: a new container or DHCP may have given it another address

@@ -48,24 +48,24 @@ class ByProgram(ByOthers):
         evidence = await _run(ctx, "stop")
         async for _ in ctx.rounds(ctx.settings.stop_timeout_s):
             if await is_gone(ctx, await _members(ctx)):
-                return Outcome("Your program has stopped the node.", evidence)
+                return Outcome("Your script stopped the node.", evidence)
         raise StepFailedError(
-            f"your program ended well, but {named(ctx.node.name)} is still in the cluster after "
+            f"your script succeeded, but {named(ctx.node.name)} is still in the cluster after "
             f"{ctx.settings.stop_timeout_s:.0f} s",
-            remedy="run the program by hand with SHARDLIFT_ACTION=stop, see what it does, then retry",
+            remedy="run the script manually with SHARDLIFT_ACTION=stop to see what it does, then try again",
         )
 
     async def script_and_reboot(self, ctx: StepContext) -> Outcome:
         wanted = {"run": bool(ctx.policy.script), "reboot": ctx.policy.reboot}
         return Outcome(
-            "Your program has done what you wanted while the node was away.",
+            "Your script ran while the node was stopped.",
             {action: await _run(ctx, action) for action, asked in wanted.items() if asked},
         )
 
     async def replace(self, ctx: StepContext) -> Outcome:
         if ctx.rejects is not None:  # `install` would keep the data of the new version
             return Outcome("Your script exited with code 0 for reject.", await _run(ctx, "reject"))
-        return Outcome(f"Your program has installed {ctx.image.reference}.", await _run(ctx, "install"))
+        return Outcome(f"Your script installed {ctx.image.reference}.", await _run(ctx, "install"))
 
     async def reinstall(self, ctx: StepContext) -> None:
         """Stop, install and start a node that is not in the cluster. Raises StepFailedError."""
@@ -82,11 +82,11 @@ class ByProgram(ByOthers):
                 return Outcome(back.desc, evidence)
             await require_not_stray(ctx.engine, [] if member else [ctx.node])
             await another_joins(ctx, members)
-        state = "did not come back" if member is None else f"came back as {member.engine} {member.version}"
+        state = "did not rejoin" if member is None else f"rejoined running {member.engine} {member.version}"
         raise StepFailedError(
-            f"your program has started the node, but it {state} within {limit_s:.0f} s",
+            f"your script started the node, but it {state} within {limit_s:.0f} s",
             evidence=evidence,
-            remedy=f"see the node's log, bring it back as {ctx.image.reference}, then retry",
+            remedy=f"check the node's log, start it with {ctx.image.reference}, then try again",
         )
 
 
@@ -94,7 +94,7 @@ async def _members(ctx: StepContext) -> Mapping[str, NodeSeen] | None:
     try:
         return await members_of(ctx)
     except SameNameError as error:  # a program cannot rename a node
-        raise StepFailedError(error.message, remedy=advise("{}; then retry", error.remedy)) from None
+        raise StepFailedError(error.message, remedy=advise("{}; then try again", error.remedy)) from None
 
 
 async def _run(ctx: StepContext, action: str) -> dict[str, object]:
@@ -104,7 +104,7 @@ async def _run(ctx: StepContext, action: str) -> dict[str, object]:
         await _wait_for_other(ctx)
     limit_s = ctx.settings.host_command_timeout_s
     until = ctx.clock.now() + timedelta(seconds=limit_s + _CLOCKS_S)
-    what = f"your program {command[0]} to {action} the node"
+    what = f"your script {command[0]} to {action} the node"
     await ctx.report({"waiting_for": what, _HOME: home, _UNTIL: until.isoformat()})
     folder = ctx.settings.home / "host-commands"
     folder.mkdir(mode=0o700, exist_ok=True)
@@ -130,24 +130,24 @@ async def _run(ctx: StepContext, action: str) -> dict[str, object]:
     except OSError as error:
         raise StepFailedError(
             f"Shardlift cannot run {command[0]}: {error.strerror or error}",
-            remedy=advise("make it executable for the user that `shardlift serve` runs as, then retry"),
+            remedy=advise("make it executable for the user that runs `shardlift serve`, then try again"),
         ) from None
     evidence = {"action": action, **ended.evidence}
     if ended.code != 0:
-        end = "did not end in time" if ended.code is None else f"ended with code {ended.code}"
+        end = "timed out" if ended.code is None else f"exited with code {ended.code}"
         raise StepFailedError(
-            f"your program {command[0]} should {action} {named(ctx.node.name)}, but it {end}{said(ended.output)}",
+            f"your script {command[0]} failed to {action} {named(ctx.node.name)}: it {end}{said(ended.output)}",
             evidence=evidence,
-            remedy="fix the cause, then retry: Shardlift runs the program again",
+            remedy="fix the cause, then try again: Shardlift runs the script again",
         )
-    await ctx.report({"waiting_for": "the cluster to see what your program did"})
+    await ctx.report({"waiting_for": "the cluster to reflect your script's change"})
     return evidence
 
 
 async def _wait_for_other(ctx: StepContext) -> None:
     """Wait for as long as the program of a lost server may run. Two at once could break the host."""
     until = datetime.fromisoformat(str(ctx.other_program[_UNTIL]))
-    reason = f"your program, which a lost server has started: it may run until {until:%H:%M:%S} UTC"
+    reason = f"your script, which was started by a server that has since stopped: it may run until {until:%H:%M:%S} UTC"
     await ctx.report({"waiting_for": reason, **ctx.other_program})
     async for _ in ctx.rounds((until - ctx.clock.now()).total_seconds()):
         pass

@@ -15,22 +15,22 @@ from shardlift.text.printed import command, named, request
 async def note_for(ctx: StepContext) -> tuple[str, ...]:
     """Return the lines for the host of the node. Call it when all settings for the node's stop are in the undo log."""
     lines = [
-        f"Task {ctx.task_id} works on the node {named(ctx.node.name)} of the cluster {named(ctx.cluster.name)}.",
-        f"Shardlift runs on {named(socket.gethostname())}, with the home {ctx.settings.home}. There, this continues:",
+        f"Task {ctx.task_id} is working on node {named(ctx.node.name)} of cluster {named(ctx.cluster.name)}.",
+        f"To continue it, run this on {named(socket.gethostname())}, with SHARDLIFT_HOME={ctx.settings.home}:",
         f"   {command('shardlift task watch {}', ctx.task_id)}",
     ]
     if (host := ctx.plan.host) is not None:
-        lines.append(f"The node moves from {host.source} to {host.address}. Start it on only one of these hosts.")
+        lines.append(f"The node is moving from {host.source} to {host.address}. Start it on only one of these hosts.")
     changes = await ctx.undo_log.open_changes()
     if requests := [f"   {one}" for one in _requests(changes)]:
         lines += [
-            "If you start the engine yourself, restore the cluster's settings once the node has joined:",
+            "If you start the engine manually, restore the cluster settings after the node has joined:",
             *requests,
         ]
     for change in changes:
         if change.kind == TRAFFIC:
             pools = f" ({change.before})" if change.before else ""
-            lines.append(f"Then put {named(change.ours)} back into the load balancer{pools}.")
+            lines.append(f"Then add {named(change.ours)} to the load balancer{pools} again.")
     return tuple(lines)
 
 

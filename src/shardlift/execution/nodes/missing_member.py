@@ -18,7 +18,10 @@ async def why_missing(engine: Engine, node: Node, nodes: Iterable[Node], members
     address = f"{host}:{node.transport_port}"
     renamed = next((name for name, one in members.items() if one.address == address and name not in known), None)
     if renamed is not None:
-        return f"{named(renamed)} has joined from the address of {own}: set node.name to {own} there, and restart it"
+        return (
+            f"a node named {named(renamed)} joined from the address of {own}: set node.name to {own} on that host, "
+            "and restart it"
+        )
     return await why_stray(engine, node)
 
 
@@ -27,9 +30,9 @@ async def why_stray(engine: Engine, node: Node) -> str | None:
     if not await engine.is_stray(node.name):
         return None
     return (
-        f"{named(node.name)} answers, but belongs to another cluster: it started without its data. Stop it now, "
-        "because whatever clients write there will be lost. Check path.data, its volume and the discovery settings, "
-        "then start it again"
+        f"{named(node.name)} is responding, but belongs to a different cluster: it started without its data. Stop it "
+        "now, because anything that clients write to it will be lost. Check path.data, its volume and the discovery "
+        "settings, then start it again"
     )
 
 
@@ -37,7 +40,7 @@ async def require_not_stray(engine: Engine, nodes: Iterable[Node]) -> None:
     """Raise StepFailedError if one of these nodes has formed a new cluster. It would never join."""
     for node in nodes:
         if problem := await why_stray(engine, node):
-            raise StepFailedError(problem, remedy="retry once the node is back with its data")
+            raise StepFailedError(problem, remedy="try again when the node has rejoined with its data")
 
 
 def lost_its_data(ctx: StepContext, member: NodeSeen) -> dict[str, object]:

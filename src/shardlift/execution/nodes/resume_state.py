@@ -96,13 +96,15 @@ class ResumeState:
         again. Raises EngineError.
         """
         if name in self.finished and step in {SubStep.NODE_SHUTDOWN, SubStep.NODE_REPLACEMENT}:
-            return Outcome("Not needed: someone has started the node, and it is in the cluster as the task wants it.")
+            return Outcome(
+                "Not needed: the node was started outside Shardlift, and is in the cluster with the planned version."
+            )
         if step >= SubStep.CONFIGURATION_BACKUP or not self.change_begun(name):
             return None
         if await self.runs(name) and await self._in_cluster(name):
             return None
         return Outcome(
-            "Not needed: the node is half-upgraded, and it is down or not in the cluster.",
+            "Not needed: the node is partially upgraded, and is down or not in the cluster.",
             identity_in(self.rows[name, step].evidence),
         )
 
@@ -111,8 +113,8 @@ class ResumeState:
         if step > SubStep.NODE_SHUTDOWN or not self.change_begun(name):
             return ""
         return (
-            "; or end the process of the node, which someone started while it was half-upgraded, and retry: Shardlift "
-            "then continues the upgrade of the node, and clients miss meanwhile what only this node has"
+            "; or stop the node, which was started while it was partially upgraded, and try again: Shardlift then "
+            "continues its upgrade, and data that only this node holds is unavailable until it rejoins"
         )
 
     async def _in_cluster(self, name: str) -> bool:
@@ -185,7 +187,7 @@ class ResumeState:
         if not started:
             return
         running = [name for name in unfinished if name in started or await self.runs(name)]
-        _log.info("someone started half-upgraded nodes, stopping them again", task=self.task_id, nodes=started)
+        _log.info("partially upgraded nodes were started, stopping them again", task=self.task_id, nodes=started)
         if len(running) == len(batch):  # their replicas must return, or the safety check would wait for them in vain
             await UndoLog(self.journal, self.engine, self.task_id).restore(key=ALLOCATION_ENABLE)
         await self.journal.reopen(self.task_id, running, last=SubStep.NODE_SHUTDOWN)

@@ -71,7 +71,7 @@ async def take_over(ctx: StepContext) -> None:
     if spare is None:
         raise StepFailedError(
             f"the undo log has no spare node {ctx.plan.spare}",
-            remedy="look for its data in the folders of the cluster's nodes, then report this error",
+            remedy="look for its data in the node directories of the cluster, then report this error",
         )
     if await ctx.hosts.process(spare) is not None:
         spare_ctx = _must_finish(context_of_spare(ctx, spare, also_away=frozenset({ctx.node.name})))
@@ -97,7 +97,7 @@ async def remove_unneeded_spare(ctx: StepContext) -> None:
 async def spares_left(undo_log: UndoLog) -> tuple[str, ...]:
     """Return a line for each spare node that a failed task leaves."""
     return tuple(
-        f"the spare node {change.key} stays for a retry; if you abort the task, Shardlift evacuates and removes it"
+        f"the spare node {change.key} is kept for a retry; if you abort the task, Shardlift evacuates and removes it"
         for change in await undo_log.spares()
     )
 
@@ -123,11 +123,11 @@ async def end_spares(
         await ctx.hosts.prepare(ctx.image)
         return await _end_each(replace(ctx, report=report))
 
-    await report_wait("the spare node to lose its shards, so that Shardlift can remove it")
+    await report_wait("the spare node to be evacuated, so that Shardlift can remove it")
     try:
         notes = await retry(work)
     except (EngineError, DriverError) as error:
-        notes = (f"a spare node is left, because Shardlift could not remove it yet: {error.message}",)
+        notes = (f"a spare node remains, because Shardlift could not remove it yet: {error.message}",)
     await report_wait(None)
     return notes
 
@@ -139,7 +139,7 @@ async def _end_each(ctx: StepContext) -> tuple[str, ...]:
         try:
             await end_spare(ctx, spare)
         except StepFailedError as error:
-            why = "its shards cannot move" if holds_data(spare, None) else "the cluster needs its vote"
+            why = "its shards cannot be relocated" if holds_data(spare, None) else "the cluster needs its vote"
             notes.append(f"the spare node {spare.name} stays in the cluster, because {why}: {error.message}")
     return tuple(notes)
 
@@ -222,13 +222,13 @@ async def _join(ctx: StepContext, spare: Node) -> None:
         if spare.name in members and await ctx.engine.answers(spare.name):
             return
         if await ctx.hosts.process(spare) is None:
-            what = f"the spare node {spare.name} ended before it joined the cluster"
-            remedy = "fix the cause that the log names, then retry; or use another strategy"
+            what = f"the spare node {spare.name} exited before it joined the cluster"
+            remedy = "fix the cause shown in the log, then try again; or use a different strategy"
             raise await engine_ended(ctx, spare, what, remedy=remedy)
     raise StepFailedError(
         f"the spare node {spare.name} did not join within {ctx.settings.boot_timeout_s:.0f} s",
         evidence={"log": list(await ctx.hosts.log_tail(spare))},
-        remedy="see the log; if the machine is only slow raise SHARDLIFT_BOOT_TIMEOUT_S, then retry",
+        remedy="check the log; if the machine is just slow, increase SHARDLIFT_BOOT_TIMEOUT_S, then try again",
     )
 
 
@@ -240,8 +240,8 @@ async def _wait_until_gone(ctx: StepContext, spare: Node) -> None:
         if not member and all(copy.node != spare.name for copy in await ctx.engine.shards()):
             return
     raise StepFailedError(
-        f"the spare node {spare.name} has no process, and is still in the cluster",
-        remedy=f"see what answers at {spare.url}, end it, then retry",
+        f"the spare node {spare.name} has no process, but is still in the cluster",
+        remedy=f"find the process that responds at {spare.url}, stop it, then try again",
     )
 
 
@@ -257,7 +257,8 @@ async def _leave_votes(spare_ctx: StepContext) -> None:
         if voting is None or (member.id not in voting.config_ids and await spare_ctx.engine.elected() != member.name):
             return
     raise StepFailedError(
-        f"the spare node {member.name} still votes", remedy="see the elected master's log, then retry"
+        f"the spare node {member.name} is still in the voting configuration",
+        remedy="check the elected master's log, then try again",
     )
 
 
@@ -272,16 +273,16 @@ async def _stop(spare_ctx: StepContext) -> None:
         missing = sorted(node.name for node in spare_ctx.cluster.nodes if node.name not in there)
         if missing:
             raise StepFailedError(
-                f"{', '.join(missing)} is away, and the spare node {spare_ctx.node.name} still has copies",
+                f"{', '.join(missing)} is down, and the spare node {spare_ctx.node.name} still holds shards",
                 evidence={"missing": missing},
-                remedy="bring it back, see its log for the cause, then retry",
+                remedy="check its log for the cause, start it, then try again",
             )
     alone = shard_names(last_copies(copies, spare_ctx.away))
     if alone:
         raise StepFailedError(
             f"{len(alone)} shards have their only started copy on the spare node {spare_ctx.node.name}",
             evidence={"shards_left": alone[:20]},
-            remedy="retry: Shardlift moves these copies away first",
+            remedy="try again: Shardlift relocates these copies first",
         )
     spare_ctx.check_lease()
     await spare_ctx.driver.stop(spare_ctx.node, timeout_s=spare_ctx.settings.stop_timeout_s)

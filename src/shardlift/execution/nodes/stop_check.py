@@ -27,10 +27,10 @@ async def why_not_stop(ctx: StepContext) -> StepFailedError | None:
         return _missing(ctx, away, members)
     if short := await _votes_short(ctx, members):
         return StepFailedError(
-            f"those that stay could not elect a master ({short})",
+            f"the remaining nodes could not elect a master ({short})",
             evidence={"votes": short},
-            remedy="GET _cluster/state?filter_path=metadata.cluster_coordination shows who votes; when all nodes do, "
-            "retry",
+            remedy="check the voting configuration with GET "
+            "_cluster/state?filter_path=metadata.cluster_coordination; when it includes all nodes, try again",
         )
     # An index created since the safety check may have its only copy on the node.
     if alone := shard_names(last_copies(await ctx.engine.shards(), ctx.away)):
@@ -38,7 +38,7 @@ async def why_not_stop(ctx: StepContext) -> StepFailedError | None:
         return StepFailedError(
             f"{len(alone)} shards have their only started copy on the node: {some(alone)}",
             findings=(finding,),
-            remedy="retry" if ctx.plan.moves_last_copies else advise("{}, then retry", finding.remedy),
+            remedy="retry" if ctx.plan.moves_last_copies else advise("{}, then try again", finding.remedy),
         )
     return None
 
@@ -60,17 +60,17 @@ def _missing(ctx: StepContext, away: list[str], members: tuple[NodeSeen, ...]) -
     adopted = {node.name: node for node in ctx.cluster.nodes if node.rest_url is not None}
     if not set(away) <= adopted.keys() & {member.name for member in members}:
         return StepFailedError(
-            f"{', '.join(away)} went away since the safety check",
+            f"{', '.join(away)} left the cluster after the safety check",
             evidence={"away": away},
-            remedy="bring it back, see its log for the cause, then retry",
+            remedy="check its log for the cause, start it, then try again",
         )
     adopt = command("shardlift cluster adopt {} {}", ctx.cluster.name, ctx.node.url)
     return StepFailedError(
-        f"{named(away[0])} is in the cluster, but does not answer at {adopted[away[0]].url}",
+        f"{named(away[0])} is in the cluster, but is not responding at {adopted[away[0]].url}",
         evidence={"away": away},
         remedy=advise(
-            "if it has another address now, run `{}` with the same options as before; otherwise see its log; "
-            "then retry",
+            "if its address has changed, run `{}` with the same options as before; otherwise check its log; "
+            "then try again",
             adopt,
         ),
     )

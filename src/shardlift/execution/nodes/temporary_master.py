@@ -17,8 +17,8 @@ _VOTE_S = 60.0
 # If one of three fails, the others still have a majority.
 _VOTERS_MIN = 3
 _REMEDY = (
-    "GET _cluster/state?filter_path=metadata.cluster_coordination shows who votes; start those of them that are away, "
-    "then retry"
+    "check the voting configuration with GET _cluster/state?filter_path=metadata.cluster_coordination, start the "
+    "voting nodes that are down, then try again"
 )
 
 
@@ -31,7 +31,7 @@ async def votes_with(ctx: StepContext, extra: str) -> None:
             return f"{extra} is not in the cluster as a master-eligible node"
         return await _short(ctx, members, staying=_voters(members) - ctx.away)
 
-    await _until_enough(ctx, short, f"the master {ctx.node.name} must not stop now")
+    await _until_enough(ctx, short, f"the master {ctx.node.name} cannot be stopped safely now")
 
 
 async def votes_without(ctx: StepContext, extra: str) -> None:
@@ -41,15 +41,15 @@ async def votes_without(ctx: StepContext, extra: str) -> None:
         members = await ctx.engine.nodes()
         return await _short(ctx, members, staying=_voters(members) - {extra})
 
-    await _until_enough(ctx, short, f"the temporary master {extra} has to stay for now")
+    await _until_enough(ctx, short, f"the temporary master {extra} cannot be removed yet")
 
 
 async def _short(ctx: StepContext, members: tuple[NodeSeen, ...], *, staying: frozenset[str]) -> str:
     """Return why fewer than three of these nodes can vote, or ""."""
     if len(staying) < _VOTERS_MIN:
-        return f"{len(staying)} other master-eligible nodes are there, {_VOTERS_MIN} must be"
+        return f"only {len(staying)} other master-eligible nodes are up, and {_VOTERS_MIN} are required"
     dead = await _dead(ctx, members)
-    return f"{dead} nodes of the voting configuration are not in the cluster" if dead else ""
+    return f"{dead} nodes in the voting configuration are not in the cluster" if dead else ""
 
 
 async def _dead(ctx: StepContext, members: tuple[NodeSeen, ...]) -> int:

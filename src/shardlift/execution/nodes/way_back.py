@@ -53,15 +53,15 @@ async def _go_back(ctx: StepContext, driver: Revertible) -> WayBack | None:
         await _start_old(ctx)
         members = await _members(ctx)
     if name in members and members[name] != target:
-        return WayBack(returned=True, note=f"{name} runs its old version again; a retry upgrades it anew")
+        return WayBack(returned=True, note=f"{name} was reverted to its old version; a retry upgrades it again")
     # A node that hangs may be missing from the list of nodes while its copies still count.
     if name in members or any(copy.node == name for copy in await ctx.engine.shards()):
         return None
     if too_late:
         return WayBack(
             returned=False,
-            note=f"{name} cannot go back to its old version, because the other nodes run {ctx.image.reference} and "
-            "accept no older one",
+            note=f"{name} cannot be reverted, because the other nodes run {ctx.image.reference} and do not accept an "
+            "older version",
         )
     return await _revert(ctx, driver)
 
@@ -75,10 +75,10 @@ async def _start_again(ctx: StepContext) -> WayBack:
     except HostUnreachableError:
         raise
     except DriverError as error:
-        return WayBack(returned=False, note=f"{name} does not start again: {error.message}")
+        return WayBack(returned=False, note=f"{name} failed to restart: {error.message}")
     if await _joined(ctx):
-        return WayBack(returned=True, note=f"{name} runs again; a retry begins with it anew")
-    return WayBack(returned=False, note=f"{name} has started, and did not join the cluster")
+        return WayBack(returned=True, note=f"{name} is running again; a retry starts over with this node")
+    return WayBack(returned=False, note=f"{name} started, but did not join the cluster")
 
 
 async def _return_to_old_host(ctx: StepContext, host: NewHost) -> WayBack | None:
@@ -101,7 +101,7 @@ async def _return_to_old_host(ctx: StepContext, host: NewHost) -> WayBack | None
     try:
         await ctx.machines.follow_return(old, host, key=ctx.task_id)
     except DriverError as error:
-        return replace(way, note=f"{way.note}; seed hosts may still name {host.name}: {error.message}")
+        return replace(way, note=f"{way.note}; the seed hosts may still list {host.name}: {error.message}")
     return way
 
 
@@ -125,7 +125,7 @@ async def _start_old(ctx: StepContext) -> None:
     except HostUnreachableError:
         raise
     except DriverError as error:  # a new installation may help
-        _log.info("the old version does not start", node=ctx.node.name, error=error.message)
+        _log.info("the old version failed to start", node=ctx.node.name, error=error.message)
 
 
 async def _revert(ctx: StepContext, driver: Revertible) -> WayBack:
@@ -135,13 +135,13 @@ async def _revert(ctx: StepContext, driver: Revertible) -> WayBack:
     try:
         old = await driver.revert(ctx.node, key=ctx.task_id)
         if await _joined(ctx):
-            return WayBack(returned=True, note=f"{name} runs {old} again; a retry upgrades it anew")
+            return WayBack(returned=True, note=f"{name} was reverted to {old}; a retry upgrades it again")
         cause = next((line for line in await ctx.hosts.log_tail(ctx.node) if "downgrade" in line), "it did not join")
     except HostUnreachableError:
         raise
     except DriverError as error:
         cause, changed = error.message, not isinstance(error, CannotRevertError)
-    note = f"{name} cannot go back to its old version ({cause}); it needs a repair"
+    note = f"{name} could not be reverted ({cause}), and needs manual repair"
     ctx.check_lease()
     try:
         if changed:
@@ -150,7 +150,7 @@ async def _revert(ctx: StepContext, driver: Revertible) -> WayBack:
             await ctx.driver.restore(ctx.node, ctx.image, key=ctx.task_id)
         await ctx.driver.start(ctx.node)
     except DriverError as error:
-        note = f"{note}, and {ctx.image.reference} does not start either: {error.message}"
+        note = f"{note}; {ctx.image.reference} also failed to start: {error.message}"
     return WayBack(returned=False, note=note)
 
 

@@ -14,7 +14,7 @@ from shardlift.model import Node, SubStep, TaskKind
 from shardlift.text.printed import command
 from shardlift.text.readable import some
 
-_RESTARTED = "all nodes run again as before; a retry begins anew"
+_RESTARTED = "all nodes are running again unchanged; a retry starts over"
 
 
 async def recover_cluster(downtime: Downtime, ctx: StepContext, *, were_running: bool) -> Recovery:
@@ -43,15 +43,17 @@ async def _is_unchanged(downtime: Downtime, ctx: StepContext) -> bool:
 
 async def _decide_rollback(downtime: Downtime, ctx: StepContext) -> Recovery:
     if downtime.task.plan.keeps is None or not await downtime.journal.kept():
-        return Recovery(("no files are kept, so only a snapshot leads back to the old version",))
+        return Recovery(("there is no rollback data, so the old version can only be recovered from a snapshot",))
     try:
         why = await _why_not_back(downtime, ctx)
     except DriverError as error:
         why = error.message
     if why is None:
-        return Recovery(("the new version has accepted no write, so all nodes roll back",), rolls_back=True)
+        return Recovery(
+            ("the new version accepted no writes, so all nodes are rolled back automatically",), rolls_back=True
+        )
     rollback = command("shardlift task rollback {}", ctx.cluster.name)
-    return Recovery((f"the nodes do not roll back by themselves: {why}; `{rollback}` loses all since the stop",))
+    return Recovery((f"no automatic rollback, because {why}; `{rollback}` loses all writes since the nodes stopped",))
 
 
 async def _why_not_back(downtime: Downtime, ctx: StepContext) -> str | None:
@@ -100,7 +102,7 @@ async def _start_again(downtime: Downtime, ctx: StepContext) -> tuple[str, ...]:
         with suppress(DriverError):
             if len(await downtime.running()) < len(nodes):
                 break
-    return (f"Shardlift has started all nodes again, but {some(missing)} did not join the cluster",)
+    return (f"Shardlift restarted all nodes, but {some(missing)} did not join the cluster",)
 
 
 async def _start(ctx: StepContext, nodes: Sequence[Node]) -> tuple[str, ...]:
@@ -111,7 +113,7 @@ async def _start(ctx: StepContext, nodes: Sequence[Node]) -> tuple[str, ...]:
         try:
             await ctx.driver.start(node)
         except DriverError as error:
-            return f"{node.name} does not start again: {error.message}"
+            return f"{node.name} failed to restart: {error.message}"
         return ""
 
     return tuple(filter(None, await on_each(nodes, start)))

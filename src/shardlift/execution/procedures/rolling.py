@@ -87,12 +87,12 @@ class Rolling(Procedure):
         try:
             result = await self.run.retry(lambda: self._bring_back(self.create_context(plan, step), step))
         except (EngineError, DriverError) as error:  # for example, the host is down
-            return (f"nobody knows whether {plan.name} can go back: {error.message}",)
+            return (f"Shardlift could not determine whether {plan.name} can be reverted: {error.message}",)
         except ShardliftError:  # the cluster lease or the database is lost
             raise
         except Exception as error:  # noqa: BLE001  (the task must end, or the next process would fail here again)
             _log.exception("node recovery failed", task=self.run.task.id, node=plan.name)
-            return (f"{plan.name} did not go back, because of an error in Shardlift itself: {error}",)
+            return (f"{plan.name} was not reverted, because of an internal error in Shardlift: {error}",)
         if result is None:
             return ()
         if result.returned:

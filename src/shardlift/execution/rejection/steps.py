@@ -21,7 +21,7 @@ from shardlift.text.readable import counted
 async def keep_out(ctx: StepContext) -> Outcome:
     """Sub-step 0: keep shards away from the canary. May run twice: the undo log knows the exclusion."""
     await ctx.undo_log.add_token(EXCLUDE_NAME, ctx.node.name)
-    return Outcome("The canary stays excluded, so it takes no shard copies.")
+    return Outcome("The canary remains excluded from shard allocation.")
 
 
 async def may_return(ctx: StepContext) -> Outcome:
@@ -31,8 +31,8 @@ async def may_return(ctx: StepContext) -> Outcome:
     """
     notes = await ctx.undo_log.reassert()
     member = await _until_it_may_stop(ctx)
-    noted = f" Noted: {'; '.join(notes)}." if notes else ""
-    said = f"The canary holds no copy, and all other nodes are there with an old version.{noted}"
+    noted = f" Note: {'; '.join(notes)}." if notes else ""
+    said = f"The canary holds no shards, and all other nodes are up with the old version.{noted}"
     if member is None:
         return Outcome(said)
     return Outcome(said, {"ephemeral_id": member.ephemeral_id, "node_id": member.id, "version": str(member.version)})
@@ -66,8 +66,8 @@ async def take_back(ctx: StepContext) -> Outcome:
     """
     if (await ctx.engine.health()).status is Health.RED:
         raise StepFailedError(
-            "the cluster is red while the canary is down, so the canary keeps its data",
-            remedy="GET _cluster/allocation/explain says why a primary is missing; bring it back, then retry",
+            "the cluster is red while the canary is down, so Shardlift did not empty the canary",
+            remedy="find out why a primary is missing with GET _cluster/allocation/explain, recover it, then try again",
         )
     if ctx.policy.operated:
         return await host_work(ctx.policy).replace(ctx)
@@ -75,7 +75,7 @@ async def take_back(ctx: StepContext) -> Outcome:
     await confirm_data_paths(ctx)  # an earlier release may have stopped the node
     restored = await ctx.driver.take_back(ctx.node, ctx.image, key=ctx.task_id, upgrade=_upgrade(ctx))
     return Outcome(
-        f"The node's engine is {ctx.image.reference} again, and its data path is empty.",
+        f"Reinstalled {ctx.image.reference}, and emptied the node's data path.",
         {"image_id": ctx.image.id, "fresh_data": True, "translated": restored.translated, "changed": restored.diffs},
     )
 
@@ -86,7 +86,7 @@ async def old_configuration(ctx: StepContext) -> Outcome:
         return await host_work(ctx.policy).restore(ctx)
     done = ctx.evidence_of(SubStep.NODE_REPLACEMENT)
     return Outcome(
-        "The configuration is that of before the upgrade, without a list of initial masters.",
+        "Restored the configuration from before the upgrade, without the list of initial masters.",
         {"translated": done.get("translated", ()), "kept": (), "diffs": done.get("changed", ())},
     )
 
@@ -129,8 +129,8 @@ async def _until_it_may_stop(ctx: StepContext) -> NodeSeen | None:
 
 async def _reason_to_wait(ctx: StepContext) -> str | None:
     if (problem := await why_not_stop(ctx)) is not None:
-        return f"the cluster to do without the canary: {problem.message}"
-    return "the end of a snapshot" if await ctx.engine.snapshot_runs() else None
+        return f"the canary to be safe to stop: {problem.message}"
+    return "a snapshot to finish" if await ctx.engine.snapshot_runs() else None
 
 
 def _upgrade(ctx: StepContext) -> str:

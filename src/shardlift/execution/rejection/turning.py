@@ -15,7 +15,7 @@ async def turn_round(context: ClusterContext, upgrade: Task) -> bool:
     canary = upgrade.plan.canary
     assert canary is not None, "only a canary is rejected"
     back = rejection_of(upgrade, context.cluster.node(canary.name).image_id, context.image, context.clock.now())
-    message = f"an operator rejected the canary {named(canary.name)}; task {back.id} takes it back to its old version"
+    message = f"an operator rejected the canary {named(canary.name)}; task {back.id} reverts it to its old version"
     return await RejectionJournal.of(context.journal).reject(back, message)
 
 
@@ -23,5 +23,5 @@ async def canary_note(undo_log: UndoLog, rejection: Task) -> tuple[str, ...]:
     """Say what becomes of the canary of a rejection that has failed or was aborted. Call it after the settings."""
     (canary,) = rejection.total
     if canary in await undo_log.own_tokens():
-        return (f"{named(canary)} takes no shards until a retry succeeds, or until you abort the rejection",)
-    return (f"{named(canary)} may take shards now, whichever version it runs",)
+        return (f"{named(canary)} is excluded from shard allocation until a retry succeeds or you abort the rejection",)
+    return (f"{named(canary)} can now receive shards, whichever version it runs",)

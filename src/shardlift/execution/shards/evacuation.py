@@ -54,7 +54,7 @@ async def evacuate(ctx: StepContext) -> Outcome:
     """Move away the copies that the cluster would lose or miss. The plan says which: none, the last ones, or all."""
     await ctx.undo_log.reassert()
     if ctx.plan.repair:
-        return Outcome("Not needed: the node is out of the cluster, and other nodes hold what it held.")
+        return Outcome("Not needed: the node is not in the cluster, and other nodes hold its shards.")
     if ctx.plan.moves_last_copies:
         return await with_raised_rate(ctx, move_last_copies)
     if not ctx.plan.drained:
@@ -69,7 +69,7 @@ async def _move_all(ctx: StepContext) -> Outcome:
     progress = _Progress(groups=set(moved))
     left_s = ctx.settings.drain_timeout_s - (ctx.clock.elapsed_s() - begun_s)
     async for _ in ctx.rounds(left_s):
-        await ctx.unless_aborted("while shard copies were leaving the node")
+        await ctx.unless_aborted("while shards were being relocated off the node")
         await _assert_exclusion(ctx, member, progress)
         await ctx.engine.health(wait_stable=True, timeout_s=_LONG_POLL_S)
         shards = await ctx.engine.shards()
@@ -81,7 +81,7 @@ async def _move_all(ctx: StepContext) -> Outcome:
             await ctx.count_recoveries()
             count = len(progress.groups)
             return Outcome(
-                f"{SubStep.DATA_MIGRATION.desc} {count} shard copies left it.",
+                f"{SubStep.DATA_MIGRATION.desc} Relocated {count} shard copies.",
                 {"copies_moved": count, "bytes_moved": sum(moved.values())},
             )
         member = await find_member(ctx)
@@ -96,9 +96,9 @@ async def _move_all(ctx: StepContext) -> Outcome:
             await ctx.count_recoveries()
             return done
     raise StepFailedError(
-        f"the node still had shard copies after {ctx.settings.drain_timeout_s:.0f} s",
+        f"the node still held shards after {ctx.settings.drain_timeout_s:.0f} s",
         evidence={"shards_left": _names(copy for copy in await ctx.engine.shards() if copy.node == ctx.node.name)},
-        remedy="see why shards move so slowly, raise SHARDLIFT_DRAIN_TIMEOUT_S, then retry",
+        remedy="find out why relocation is slow, increase SHARDLIFT_DRAIN_TIMEOUT_S, then try again",
     )
 
 
@@ -114,9 +114,9 @@ async def _assert_exclusion(ctx: StepContext, member: NodeSeen, progress: _Progr
         return
     if progress.reasserted > _REASSERTED_MAX:
         raise StepFailedError(
-            "another client removes the exclusion of the node again and again",
+            "another client keeps removing the node's allocation exclusion",
             evidence={"key": key, "now": excluded, "set_again": progress.reasserted - 1},
-            remedy=f"find out what resets {key}, stop it during the task, then retry",
+            remedy=f"find out what resets {key}, disable it during the task, then try again",
         )
     progress.reasserted += 1
     await ctx.undo_log.add_token(key, token)
@@ -137,8 +137,8 @@ async def _judge(
     if not held:
         kept = _names(left)
         return Outcome(
-            f"{SubStep.DATA_MIGRATION.desc} {len(left)} copies stay, because no other node can take them; each "
-            "has a started copy on a node that stays.",
+            f"{SubStep.DATA_MIGRATION.desc} {len(left)} copies remain, because no other node can hold them; each has "
+            "a started copy on another node.",
             {"copies_kept": kept, "why": [_explained(reason) for reason in explained[:_NAMED_MAX]]},
         )
     progress.why = _explained(explained[0])
@@ -159,10 +159,10 @@ def _require_that_allowed_moves_begin(ctx: StepContext, movable: list[Explanatio
         progress.allowed_since_s = now_s
     elif now_s - progress.allowed_since_s > max(_ALLOWED_STALL * ctx.settings.drain_stalled_s, 2 * _LONG_POLL_S):
         raise StepFailedError(
-            f"the engine allows {len(movable)} shard copies to leave the node, but has moved none for "
+            f"{len(movable)} shard copies can be relocated off the node, but none has moved for "
             f"{now_s - progress.allowed_since_s:.0f} s",
             evidence={"shards_left": [f"{one.index}[{one.shard}]" for one in movable[:_NAMED_MAX]]},
-            remedy='the log of the elected master says why, after the words "failing shard"; fix that, then retry',
+            remedy='search the elected master\'s log for "failing shard", fix the cause, then try again',
         )
 
 
@@ -186,7 +186,7 @@ async def _report(ctx: StepContext, left: list[ShardCopy], progress: _Progress) 
     await ctx.report(
         {
             "shards_left": len(left),
-            "waiting_for": f"{len(left)} shard copies to leave the node, {moving} of them on their way{why}",
+            "waiting_for": f"{len(left)} shard copies to relocate off the node ({moving} in progress){why}",
         }
     )
 
@@ -203,5 +203,5 @@ async def find_member(ctx: StepContext) -> NodeSeen:
     raise StepFailedError(
         "the node is not in the cluster",
         evidence={"process": str(await ctx.hosts.process(ctx.node)), "log": list(await ctx.hosts.log_tail(ctx.node))},
-        remedy=f"bring it back (it should answer at {ctx.node.url}), then retry",
+        remedy=f"start it (it should respond at {ctx.node.url}), then try again",
     )

@@ -55,7 +55,7 @@ async def move_all_copies(ctx: StepContext, timeout_s: float) -> Mapping[Group, 
     """
     work, poll_s, before = _Moves(everything=True), _SLOT_POLL_S, frozenset[Group]()
     async for _ in ctx.rounds(timeout_s, pause_last_s=_PAUSE_S):
-        await ctx.unless_aborted("while shard copies were leaving the node")
+        await ctx.unless_aborted("while shards were being relocated off the node")
         begun_s = ctx.clock.elapsed_s()
         shards = await ctx.engine.shards()
         took_s = ctx.clock.elapsed_s() - begun_s
@@ -80,7 +80,7 @@ async def move_last_copies(ctx: StepContext) -> Outcome:
     """Move the copies that have no other started copy, and wait until every shard is started elsewhere."""
     work, moved_s = _Moves(everything=False), ctx.clock.elapsed_s()
     async for _ in ctx.rounds(ctx.settings.drain_timeout_s):
-        await ctx.unless_aborted("while shard copies were leaving the node")
+        await ctx.unless_aborted("while shards were being relocated off the node")
         shards = await ctx.engine.shards()
         alone, moving = _alone(shards, ctx.node.name, ctx.away), _moving(shards, ctx.node.name)
         if not alone and not moving:
@@ -96,8 +96,8 @@ async def move_last_copies(ctx: StepContext) -> Outcome:
         elif ctx.clock.elapsed_s() - moved_s >= ctx.settings.drain_stalled_s:
             raise stalled(alone, work.stuck)
     raise StepFailedError(
-        f"the node still had the last copies of shards after {ctx.settings.drain_timeout_s:.0f} s",
-        remedy="see why shards move so slowly, raise SHARDLIFT_DRAIN_TIMEOUT_S, then retry",
+        f"the node still held the last copy of some shards after {ctx.settings.drain_timeout_s:.0f} s",
+        remedy="find out why relocation is slow, increase SHARDLIFT_DRAIN_TIMEOUT_S, then try again",
     )
 
 
@@ -143,12 +143,12 @@ async def _plan(ctx: StepContext, work: _Moves, groups: frozenset[Group]) -> Non
 
 
 def stalled(alone: frozenset[Group], stuck: tuple[Finding, ...]) -> StepFailedError:
-    remedy = stuck[0].remedy if stuck else "see GET _cluster/allocation/explain for them, or add replicas"
+    remedy = stuck[0].remedy if stuck else "check them with GET _cluster/allocation/explain, or add replicas"
     return StepFailedError(
-        f"{len(alone)} shard copies cannot leave the node and have no started copy elsewhere",
+        f"{len(alone)} shard copies cannot be relocated off the node, and have no started copy elsewhere",
         evidence={"shards_left": shard_names(alone)[:_NAMED_MAX]},
         findings=stuck,
-        remedy=advise("{}; then retry: the data stays where it is meanwhile", remedy),
+        remedy=advise("{}; then try again: the data stays in place until then", remedy),
     )
 
 
@@ -179,40 +179,37 @@ def _moving(shards: tuple[ShardCopy, ...], node: str) -> frozenset[Group]:
 
 async def _report_all(ctx: StepContext, work: _Moves, groups: frozenset[Group], moving: int) -> None:
     left = len(groups)
-    why = "; the others wait for a snapshot to end" if work.snapshot and not work.planned else ""
+    why = "; the others are waiting for a snapshot to finish" if work.snapshot and not work.planned else ""
     await ctx.report(
         {
             "shards_left": left,
             "bytes_left": sum(work.sizes_bytes.get(group, 0) for group in groups),
-            "waiting_for": f"{left} shard copies to leave the node, {moving} of them on their way{why}",
+            "waiting_for": f"{left} shard copies to relocate off the node ({moving} in progress){why}",
         }
     )
 
 
 async def _report_last(ctx: StepContext, work: _Moves, alone: frozenset[Group], moving: int) -> None:
     why = f"; {work.stuck[0].reason} ({work.stuck[0].evidence})" if work.stuck else ""
-    why += "; primaries wait for a snapshot to end" if work.snapshot else ""
+    why += "; primaries are waiting for a snapshot to finish" if work.snapshot else ""
     await ctx.report(
         {
             "shards_left": len(alone),
-            "waiting_for": f"{len(alone)} shard copies that are started nowhere else to leave the node, {moving} of "
-            f"them on their way{why}",
+            "waiting_for": f"{len(alone)} unreplicated shards to relocate off the node ({moving} in progress){why}",
         }
     )
 
 
 def last_copies_left(ctx: StepContext, moved: int) -> Outcome:
     if ctx.plan.fresh_data or ctx.plan.host is not None:
-        left = (
-            f"{moved} shard copies that were started nowhere else left the node" if moved else "No copy leaves the node"
-        )
+        left = f"Relocated {moved} unreplicated shards off the node" if moved else "No shards are relocated"
         return Outcome(
-            f"{left}. It returns empty, and its copies are rebuilt from others.",
+            f"{left}. The node rejoins empty, and its shard copies are rebuilt from other nodes.",
             {"copies_moved": moved} if moved else {},
         )
     if not moved:
         return Outcome("Not needed: the node keeps its data path, and every shard has a started copy on another node.")
     return Outcome(
-        f"{moved} shard copies that were started nowhere else left the node; the others stay with their disk.",
+        f"Relocated {moved} unreplicated shards off the node; the others stay on its disk.",
         {"copies_moved": moved},
     )

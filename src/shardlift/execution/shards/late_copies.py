@@ -26,7 +26,7 @@ class LateCopies:
 
     @property
     def waiting_for(self) -> str:
-        return f"new shard copies that are started nowhere else to leave the node: {some(shard_names(self.leaving))}"
+        return f"new unreplicated shards to relocate off the node: {some(shard_names(self.leaving))}"
 
 
 async def move_late_copies(ctx: StepContext) -> LateCopies:

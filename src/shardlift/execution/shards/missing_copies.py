@@ -43,8 +43,8 @@ class Unassigned:
             self._retry_at_s = ctx.clock.elapsed_s() + _RETRY_S
         copy = min(copies, key=lambda one: (not one.primary, not waits_for_node(one)))
         asked = {"index": copy.index, "shard": copy.shard, "primary": copy.primary}
-        self.remedy = f"{request('GET _cluster/allocation/explain', body=asked)} gives the reason; fix it"
-        said = f"{len(copies)} shard copies do not return: {some(shard_names(one.group for one in copies))}"
+        self.remedy = f"find the cause with {request('GET _cluster/allocation/explain', body=asked)} and fix it"
+        said = f"{len(copies)} shard copies remain unassigned: {some(shard_names(one.group for one in copies))}"
         with suppress(EngineError):  # it may have a place by now
             said += await self._reason(seen, await ctx.engine.explain(copy))
         return said
@@ -52,16 +52,16 @@ class Unassigned:
     async def _reason(self, seen: Observation, told: Explanation) -> str:
         if told.can_move in _PASSING:
             self.remedy = None
-            return f" (not yet; the engine says {told.can_move})"
+            return f" (not yet; the engine's decision is {told.can_move})"
         objection = _objection(told, self._ctx.node.name)
         if objection is None:
-            return f" (the engine says {told.can_move})"
+            return f" (the engine's decision is {told.can_move})"
         setting = setting_behind(objection)
-        reason = f"; for {told.index}[{told.shard}], the engine says of {objection.node}: {objection.explanation}"
+        reason = f"; for {told.index}[{told.shard}] on {objection.node}, the engine reports: {objection.explanation}"
         reason += f"; the setting is {setting}" if setting else ""
         if told.can_move == "allocation_delayed":
             self.remedy = None
-            return f"{reason}; another node takes the copy after index.unassigned.node_left.delayed_timeout"
+            return f"{reason}; the copy is allocated to another node after index.unassigned.node_left.delayed_timeout"
         way = way_to_return(await self._ctx.rule_input(seen), told.index, objection.decider, objection.node or "")
         self.remedy = way or self.remedy
         return reason
@@ -87,6 +87,6 @@ async def canary_copies(ctx: StepContext) -> tuple[int, str]:
     started = Counter(copy.group for copy in shards if copy.serving)
     single = sum(started[group] == 1 for group in set(missing))
     return held, (
-        f"{len(missing)} replicas are unassigned meanwhile ({some(shard_names(set(missing)))}), and {single} "
-        "shards have only one copy"
+        f"{len(missing)} replicas are unassigned until then ({some(shard_names(set(missing)))}), and {single} shards "
+        "have only one copy"
     )

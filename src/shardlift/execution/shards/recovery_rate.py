@@ -29,7 +29,7 @@ _log = structlog.get_logger(__name__)
 # The load average covers a minute and follows slowly. More frequent changes would overshoot.
 _LOOK_S = 10.0
 _REFUSALS = frozenset({400, 401, 403})
-_IDLE = LoadSeen(Load.ALARM, "nothing moves")
+_IDLE = LoadSeen(Load.ALARM, "no shards are moving")
 _THEIRS = "another client has changed it"
 
 
@@ -80,8 +80,8 @@ class _Rate:
             # Nobody knows whether the cluster has made the change. So begin again with the old limit.
             self.begun, self.known = False, None
             if error.status in _REFUSALS:
-                self.why = f"the cluster refuses the change: {error.message}"
-            _log.info("the recovery limit stays for now", task=self.ctx.task_id, error=error.message)
+                self.why = f"the cluster rejected the change: {error.message}"
+            _log.info("the recovery limit is unchanged for now", task=self.ctx.task_id, error=error.message)
         now_s = self.ctx.clock.elapsed_s()
         self.look_at_s = now_s + max(_LOOK_S, READING_REST * (now_s - begun_s))
 
@@ -118,7 +118,7 @@ class _Rate:
         nodes = () if self.before is not None else await engine.nodes()
         base_bytes = base_limit_bytes(self.before, configured, settings.defaults.get(RECOVERY_LIMIT), nodes)
         if base_bytes is None:
-            self.why = "there is no limit, or not one for all nodes"
+            self.why = "there is no limit, or it differs between nodes"
             return False
         self.known, self.seen, self.begun = (self.before,), (), True
         self.base_bytes = self.present_bytes = base_bytes

@@ -32,7 +32,7 @@ async def wait_for_leases(ctx: StepContext) -> tuple[tuple[RetainedCopy, ...], d
             if rebuilt and not rate:
                 rate = copy_rate(await ctx.engine.settings(defaults=True), await ctx.engine.recoveries())
         except EngineError as error:
-            await ctx.report({"waiting_for": f"the cluster to answer: {error.message}"})
+            await ctx.report({"waiting_for": f"the cluster to respond: {error.message}"})
             continue
         if (wait_s := best_wait_s(rebuilt, rate)) is None:
             break
@@ -44,8 +44,9 @@ async def wait_for_leases(ctx: StepContext) -> tuple[tuple[RetainedCopy, ...], d
             look_at_s = looks[-1][0] + _LOOK_S
         await ctx.report(
             {
-                "waiting_for": f"the engine to renew the retention leases of {len(rebuilt)} shard copies, as it does "
-                f"every 30 s; without that it would copy about {size(size_bytes(rebuilt))} again",
+                "waiting_for": f"the engine to renew the retention leases of {len(rebuilt)} shard copies, "
+                "which it does every 30 s; "
+                f"otherwise it would copy about {size(size_bytes(rebuilt))} again",
                 "lease_wait_s": round(min(ctx.clock.elapsed_s() - begun_s + wait_s, limit_s)),
             }
         )

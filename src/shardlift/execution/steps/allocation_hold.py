@@ -21,7 +21,7 @@ async def allocation_hold(ctx: StepContext) -> Outcome:
     said = ""
     for feature in sorted(await ctx.engine.jobs()):
         refusal = await ctx.undo_log.pause_jobs(feature)
-        said += f" The jobs of {feature} {'pause' if refusal is None else f'do not pause: {refusal}'}."
+        said += f" {feature} jobs {'are paused' if refusal is None else f'could not be paused: {refusal}'}."
     held = await _hold_replicas(ctx)
     return replace(held, desc=held.desc + said)
 
@@ -35,7 +35,7 @@ async def _hold_replicas(ctx: StepContext) -> Outcome:
     for that. May run twice: the undo log knows the setting, and a second flush costs little.
     """
     if not (ctx.strategy.keeps_data or ctx.plan.takes_over):
-        return Outcome("Not needed: no copy is missed while the node is away.")
+        return Outcome("Not needed: no shard copy is missing while the node is down.")
     # In a downtime, no copy misses a write.
     rebuilt, evidence = ((), {}) if ctx.policy.downtime else await wait_for_leases(ctx)
     if rebuilt:
@@ -49,11 +49,11 @@ async def _hold_replicas(ctx: StepContext) -> Outcome:
         await ctx.engine.flush()
     except EngineError as error:
         # A flush only shortens the recovery. Without it the node replays more operations.
-        return Outcome(f"Replicas wait for the node. The flush failed: {error.message}", evidence)
+        return Outcome(f"Replicas are held until the node rejoins. The flush failed: {error.message}", evidence)
     if rebuilt:
         return Outcome(
-            "Replicas wait for the node to return, and all indices are flushed. The engine may send the files of "
-            f"{len(rebuilt)} shard copies again, because they have had many writes lately. No data is at risk.",
+            "Replicas are held until the node rejoins, and all indices are flushed. The engine may copy the files of "
+            f"{len(rebuilt)} shard copies again, because they have had many recent writes. No data is at risk.",
             evidence,
         )
-    return Outcome("Replicas wait for the node to return, and all indices are flushed.", evidence)
+    return Outcome("Replicas are held until the node rejoins, and all indices are flushed.", evidence)

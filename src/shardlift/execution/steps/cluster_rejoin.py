@@ -69,11 +69,11 @@ async def cluster_rejoin(ctx: StepContext) -> Outcome:
     await ctx.count_recoveries()
     # Clients come last. Before that, the node would answer from copies that are still recovering.
     hook_answer = await return_clients(ctx)
-    clients = f" Clients use it again: {hook_answer}." if hook_answer else ""
+    clients = f" It is receiving client traffic again: {hook_answer}." if hook_answer else ""
     zone = f" in zone {ctx.zone}" if ctx.zone else ""
     noted = f" Note: {'; '.join(notes)}." if notes else ""
     return Outcome(
-        f"The node is back as {member.engine} {member.version}{zone}; the cluster is {status}.{clients}{noted}",
+        f"The node rejoined running {member.engine} {member.version}{zone}; the cluster is {status}.{clients}{noted}",
         {
             "version": str(member.version),
             "ephemeral_id": member.ephemeral_id,
@@ -108,8 +108,8 @@ async def _approved(ctx: StepContext, member: NodeSeen, progress: Mapping[str, o
         with suppress(EngineError):
             held, missing = await canary_copies(ctx)
         read_at_s = begun_s + max(_CANARY_LOOK_S, READING_REST * (ctx.clock.elapsed_s() - begun_s))
-        took = f"more shards until then; it took {held} when someone started it after the task had failed"
-        reason = f"approval; the canary is back as {member.engine} {member.version}, and takes no "
+        took = f"more shards until then; it received {held} when it was started after the task had failed"
+        reason = f"approval; the canary is running {member.engine} {member.version}, and receives no "
         reason += took if held else "shards until then"
         reason += f"; {missing}" if missing else ""
         if reason != reported:
@@ -141,15 +141,15 @@ async def _joined(ctx: StepContext) -> NodeSeen:
             continue
         await require_not_stray(ctx.engine, [ctx.node])
         if await ctx.hosts.process(ctx.node) is None:
-            what = "the engine process ended before it joined the cluster"
-            remedy = "fix the cause that the log names, start the node, then retry"
+            what = "the engine process exited before it joined the cluster"
+            remedy = "fix the cause shown in the log, start the node, then try again"
             raise await engine_ended(ctx, ctx.node, what, remedy=remedy)
     else:
         why = await why_missing(ctx.engine, ctx.node, ctx.cluster.nodes, members)
         raise StepFailedError(
             f"the node did not join within {ctx.settings.rejoin_timeout_s:.0f} s{f': {why}' if why else ''}",
             evidence={"log": list(await ctx.hosts.log_tail(ctx.node))},
-            remedy="see the log of the node and of the elected master, then retry",
+            remedy="check the logs of the node and the elected master, then try again",
         )
     await require_as_planned(ctx, seen)
     return seen
@@ -159,32 +159,32 @@ async def require_as_planned(ctx: StepContext, seen: NodeSeen) -> None:
     """Raise StepFailedError unless the node has the engine, the image and the zone of the plan."""
     if (seen.engine, seen.version) != (ctx.image.engine, ctx.image.version):
         raise StepFailedError(
-            f"the node came back as {seen.engine} {seen.version}, not as {ctx.image.reference}",
+            f"the node rejoined running {seen.engine} {seen.version} instead of {ctx.image.reference}",
             remedy=advise(
-                "something has changed its package meanwhile: hold the package on the other hosts, then run `{}`",
+                "its package was changed outside Shardlift: hold the package on the other hosts, then run `{}`",
                 command("shardlift upgrade {} --to {}", ctx.cluster.name, f"{seen.engine}:{seen.version}"),
             )
             if ctx.restarts
-            else "see which engine its folder links to, then retry",
+            else "check which engine its directory links to, then try again",
         )
     if ctx.plan.canary and seen.reported_name:
         raise StepFailedError(
             f"the canary rejoined as {named(seen.reported_name)}, so its allocation exclusion does not apply",
-            remedy=f"set node.name to {named(seen.name)}, restart the node, then retry",
+            remedy=f"set node.name to {named(seen.name)}, restart the node, then try again",
         )
     # What others install need not be one of our images: then the version is all there is.
     installed = await ctx.hosts.current_image(ctx.node) if isinstance(ctx.hosts, Provisioner) else ctx.image.id
     if installed != ctx.image.id:  # two images of one version look the same to the engine
         raise StepFailedError(
-            f"the node runs the image {installed}, not {ctx.image.display_name} ({ctx.image.id})",
-            remedy="someone has changed the engine link in the node's folder: stop the node, then retry",
+            f"the node runs the image {installed} instead of {ctx.image.display_name} ({ctx.image.id})",
+            remedy="the engine link in the node's directory was changed: stop the node, then try again",
         )
     # In a cluster that Shardlift has adopted, the attribute may have any name.
     if ctx.zone and ctx.zone not in seen.attributes.values():
         raise StepFailedError(
-            f"the node did not come back in zone {ctx.zone}: none of its attributes has this value",
+            f"the node did not rejoin in zone {ctx.zone}: none of its attributes has this value",
             evidence={"attributes": dict(seen.attributes)},
-            remedy="set node.attr.* in its configuration as on the other nodes, restart it, then retry",
+            remedy="set node.attr.* in its configuration as on the other nodes, restart it, then try again",
         )
 
 
@@ -196,7 +196,7 @@ async def _stable(ctx: StepContext, progress: Mapping[str, object]) -> Health:
     recoveries, waiting = _RecoveryProgress(ctx), Unassigned(ctx)
     gone_since_s: float | None = None
     read_at_s = -math.inf
-    why, remedy = "the cluster did not answer", None
+    why, remedy = "the cluster did not respond", None
     async for _ in ctx.rounds(math.inf):
         if recoveries.stalled:
             break
@@ -213,9 +213,9 @@ async def _stable(ctx: StepContext, progress: Mapping[str, object]) -> Health:
                 gone_since_s = (now_s if gone_since_s is None else gone_since_s) if gone else None
                 if gone_since_s is not None and now_s - gone_since_s >= _OTHERS_GONE_S:
                     raise StepFailedError(
-                        f"{', '.join(gone)} left the cluster while {ctx.node.name} was away",
+                        f"{', '.join(gone)} left the cluster while {ctx.node.name} was down",
                         evidence={"missing": gone, "health": str(health.status)},
-                        remedy="bring it back, see its log for the cause, then retry",
+                        remedy="check its log for the cause, start it, then try again",
                     )
                 continue
             gone_since_s = None
@@ -234,14 +234,14 @@ async def _stable(ctx: StepContext, progress: Mapping[str, object]) -> Health:
             else:
                 why, remedy = f"{health.initializing} copies initializing, {health.relocating} relocating", None
                 await recoveries.update(health)
-            waiting_for = f"the cluster to become stable: {why}{f'; remedy: {remedy}' if remedy else ''}"
+            waiting_for = f"the cluster to stabilize: {why}{f'; remedy: {remedy}' if remedy else ''}"
             await ctx.report({**progress, "waiting_for": waiting_for, "shards_left": health.initializing})
         except EngineError as error:
             why = error.message
     raise StepFailedError(
-        f"the cluster did not become stable within {ctx.settings.rejoin_timeout_s:.0f} s: {why}",
+        f"the cluster did not stabilize within {ctx.settings.rejoin_timeout_s:.0f} s: {why}",
         evidence={"why": why},
-        remedy=advise("{}, then retry", remedy or "GET _cluster/allocation/explain gives the reason; fix it"),
+        remedy=advise("{}, then try again", remedy or "find the cause with GET _cluster/allocation/explain and fix it"),
     )
 
 
@@ -275,5 +275,6 @@ async def return_clients(ctx: StepContext) -> str | None:
         return await ctx.load_balancer.put_back(ctx.node)
     except HookError as error:
         raise StepFailedError(
-            f"the node is back, but the load balancer does not send it clients: {error.message}", remedy=error.remedy
+            f"the node has rejoined, but the load balancer is not sending it traffic: {error.message}",
+            remedy=error.remedy,
         ) from None

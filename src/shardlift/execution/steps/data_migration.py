@@ -28,7 +28,7 @@ async def data_migration(ctx: StepContext) -> Outcome:
     if ctx.plan.has_temporary_master:
         await join_temporary_master(ctx)
         return Outcome(
-            f"The node has no copies. The temporary master {ctx.plan.spare} votes in its place.",
+            f"The node holds no shards. The temporary master {ctx.plan.spare} votes in its place.",
             {"spare": ctx.plan.spare, "spare_boot_s": round(ctx.clock.elapsed_s() - begun_s, 3)},
         )
     spare = await join_spare(ctx, ctx.plan.spare)

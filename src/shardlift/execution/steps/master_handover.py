@@ -26,10 +26,12 @@ async def master_handover(ctx: StepContext) -> Outcome:
     for name in (*await _other_masters(ctx), ctx.node.name):
         if not await ctx.undo_log.exclude_from_voting(name):
             await ctx.undo_log.restore(kind=VOTING)
-            return Outcome("This engine cannot hand over; the others elect a master when the node stops.")
+            return Outcome(
+                "This engine version has no master handover; the other nodes elect a master when this one stops."
+            )
     elected = await _wait_for_election(ctx)
     await ctx.undo_log.restore(kind=VOTING)
-    return Outcome(f"The node was the elected master; {elected} is now.", {"elected": elected})
+    return Outcome(f"The node was the elected master; {elected} has taken over.", {"elected": elected})
 
 
 async def _other_masters(ctx: StepContext) -> tuple[str, ...]:
@@ -41,7 +43,7 @@ async def _other_masters(ctx: StepContext) -> tuple[str, ...]:
 
 
 async def _wait_for_election(ctx: StepContext) -> str:
-    await ctx.report({"waiting_for": "another master to be elected"})
+    await ctx.report({"waiting_for": "a different master to be elected"})
     async for _ in ctx.rounds(ctx.settings.handover_timeout_s):
         try:
             elected = await ctx.engine.elected()
@@ -51,5 +53,5 @@ async def _wait_for_election(ctx: StepContext) -> str:
             return elected
     raise StepFailedError(
         f"no other master was elected within {ctx.settings.handover_timeout_s:.0f} s",
-        remedy="see the logs of the master-eligible nodes, then retry",
+        remedy="check the logs of the master-eligible nodes, then try again",
     )

@@ -77,8 +77,8 @@ async def snapshots_end(ctx: StepContext) -> None:
         if not await ctx.engine.snapshot_runs():
             return
         await ctx.unless_aborted("before the node was stopped")
-        await ctx.report({"waiting_for": "the end of a snapshot, which would be incomplete without the node"})
+        await ctx.report({"waiting_for": "a snapshot to finish, which would be incomplete without the node"})
     raise StepFailedError(
         f"a snapshot has been running for {ctx.settings.safety_timeout_s:.0f} s",
-        remedy="GET _snapshot/_status shows it; retry when it has ended",
+        remedy="check it with GET _snapshot/_status, and try again when it has finished",
     )

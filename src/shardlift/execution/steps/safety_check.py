@@ -7,6 +7,7 @@ from shardlift.execution.nodes.stop_check import rule_input_for_stop
 from shardlift.execution.shards.late_copies import move_late_copies
 from shardlift.model import Finding, Health, Observation, Severity
 from shardlift.planning.rules.lists import check_node
+from shardlift.text.readable import counted
 
 # Findings of these rules can disappear without anybody's help, as the pin of a shrink does. A red cluster gets less
 # time than the others.
@@ -35,8 +36,8 @@ async def safety_check(ctx: StepContext) -> Outcome:
     notes = await ctx.undo_log.reassert()
     seen, findings = await _wait_for_rules(ctx)
     notes = *notes, *(str(finding) for finding in findings)
-    noted = f" Noted: {'; '.join(notes)}." if notes else ""
-    outcome = f"All rules hold: the cluster is {seen.health.status}, its master is {seen.elected}.{noted}"
+    noted = f" Note: {'; '.join(notes)}." if notes else ""
+    outcome = f"All checks passed: the cluster is {seen.health.status}, and its master is {seen.elected}.{noted}"
     member = seen.node(ctx.node.name)
     if member is None:
         return Outcome(outcome)
@@ -66,7 +67,9 @@ async def _wait_for_rules(ctx: StepContext) -> tuple[Observation, tuple[Finding,
         await ctx.report({"waiting_for": reason, "findings": [finding.as_dict() for finding in blocking]})
         look_at_s = now_s + READING_REST * (now_s - begun_s)
     raise StepFailedError(
-        f"{len(blocking)} rules forbid taking the node down now", findings=blocking, remedy=blocking[0].remedy
+        f"{counted(len(blocking), 'check')} failed, so the node cannot be stopped now",
+        findings=blocking,
+        remedy=blocking[0].remedy,
     )
 
 

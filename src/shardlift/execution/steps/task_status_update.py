@@ -16,8 +16,8 @@ async def task_status_update(ctx: StepContext) -> Outcome:
     """
     if ctx.plan.fresh_data and (await ctx.engine.health()).status is Health.RED:
         raise StepFailedError(
-            "the cluster is red, so Shardlift does not delete the node's old data",
-            remedy="see which primaries are missing; the old data lies beside the node's data folder",
+            "the cluster is red, so Shardlift did not delete the node's old data",
+            remedy="check which primaries are missing; the old data is next to the node's data directory",
         )
     await remove_unneeded_spare(ctx)
     ctx.check_lease()

@@ -25,24 +25,25 @@ async def traffic_removal(ctx: StepContext) -> Outcome:
     hook = ctx.load_balancer.hook
     if ctx.load_balancer.unreadable is not None:
         raise StepFailedError(
-            f"the traffic hook cannot be used, so the node is not stopped: {ctx.load_balancer.unreadable}",
-            remedy=advise("fix that, or set the hook again with `shardlift cluster hook`, then retry"),
+            f"the traffic hook cannot be used, so the node was not stopped: {ctx.load_balancer.unreadable}",
+            remedy=advise("fix the cause, or set the hook again with `shardlift cluster hook`, then try again"),
         )
     if hook is None:
         in_flight = await ctx.engine.in_flight(ctx.node.name)
         count = "an unknown number of" if in_flight is None else str(in_flight)
         return Outcome(
-            f"No traffic hook is configured: clients retry on another node. {count} requests are in flight on it.",
+            f"No traffic hook is configured, so clients must retry on another node. {count} requests are in flight "
+            "on this one.",
             {"in_flight": in_flight},
         )
     if not hook.leads_to(ctx.node):
-        return Outcome(f"Not needed: the traffic hook is not for nodes of type {ctx.node.instance_type}.")
+        return Outcome(f"Not needed: the traffic hook does not apply to nodes of type {ctx.node.instance_type}.")
     await ctx.report({"waiting_for": f"the traffic hook ({hook.kind}) to remove the node from the load balancer"})
     try:
         answer, pools = await ctx.load_balancer.remove(ctx.node, downtime=ctx.policy.downtime)
     except HookError as error:
         raise StepFailedError(
-            f"the load balancer still sends clients to the node, so it is not stopped: {error.message}",
+            f"the load balancer is still sending traffic to the node, so it was not stopped: {error.message}",
             evidence={"hook": str(hook.kind)},
             remedy=error.remedy,
         ) from None
@@ -50,7 +51,9 @@ async def traffic_removal(ctx: StepContext) -> Outcome:
     if pools is not None:
         evidence["pools"] = list(pools)
     if await ctx.hosts.process(ctx.node) is None:
-        return Outcome(f"No client uses the node: {answer}. It is down, so nothing is in flight.", evidence)
+        return Outcome(
+            f"The node receives no client traffic: {answer}. It is down, so no requests are in flight.", evidence
+        )
     return await _wait_for_requests(ctx, hook, answer, evidence)
 
 
@@ -64,19 +67,24 @@ async def _wait_for_requests(ctx: StepContext, hook: TrafficHook, answer: str, e
             waited_s = ctx.clock.elapsed_s() - begun_s
             more = {**seen.evidence, "waited_s": round(waited_s, 3)}
             return Outcome(
-                f"No client uses the node: {answer}. Nothing is in flight after {waited_s:.1f} s.", evidence | more
+                f"The node receives no client traffic: {answer}. No requests are in flight after {waited_s:.1f} s.",
+                evidence | more,
             )
-        await ctx.report({"waiting_for": f"requests in flight to end: {seen}", **seen.evidence})
+        await ctx.report({"waiting_for": f"in-flight requests to finish: {seen}", **seen.evidence})
     evidence |= {**seen.evidence, "waited_s": round(ctx.clock.elapsed_s() - begun_s, 3)}
-    late = f"after {hook.in_flight_timeout_s:.0f} s still in flight: {seen}"
+    late = f"still in flight after {hook.in_flight_timeout_s:.0f} s: {seen}"
     if ctx.policy.downtime:  # clients that go around the load balancer write until the stop, and lose nothing
-        return Outcome(f"No new client uses the node: {answer}. Noted: {late}.", evidence)
+        return Outcome(f"The node receives no new client traffic: {answer}. Note: {late}.", evidence)
     if hook.leftovers is Leftovers.GO_ON:
-        return Outcome(f"No new client uses the node: {answer}. Noted: {late}; the hook says to continue.", evidence)
+        return Outcome(
+            f"The node receives no new client traffic: {answer}. Note: {late}; the hook is configured to continue.",
+            evidence,
+        )
     raise StepFailedError(
-        f"{late}, so the node is not stopped",
+        f"{late}, so the node was not stopped",
         evidence=evidence,
-        remedy="see which (GET _tasks?actions=indices:data/*&detailed), end them or give them more time, then retry",
+        remedy="list them with GET _tasks?actions=indices:data/*&detailed, cancel them or allow more time, then try "
+        "again",
     )
 
 
@@ -98,7 +106,7 @@ class _InFlight:
 
     def __str__(self) -> str:
         count = "an unknown number of" if self.requests is None else str(self.requests)
-        known = "" if self.sessions is None else f", {self.sessions} sessions of the load balancer"
+        known = "" if self.sessions is None else f", {self.sessions} load balancer sessions"
         return f"{count} requests{known}"
 
 

@@ -48,8 +48,8 @@ class AgentDriver(Driver):
         killed = not await self._end(node, agent.stop, timeout_s)
         if killed and not await self._end(node, agent.kill, _KILLED_S):
             raise DriverError(
-                f"the engine of {node.name} still runs {_KILLED_S:.0f} s after SIGKILL",
-                remedy="it hangs in the kernel, usually on a dead disk or network mount: repair that, then retry",
+                f"the engine on {node.name} is still running {_KILLED_S:.0f} s after SIGKILL",
+                remedy="it is stuck in the kernel, usually on a failed disk or network mount: fix that, then try again",
             )
         return Stopped(already=already and not killed, killed=killed, took_s=now_s() - begun_s)
 

@@ -24,7 +24,7 @@ class AgentKeeper(AgentDriver, Keeper):
     async def keep_problems(self, nodes: Collection[Node]) -> Mapping[str, str]:
         async def problem(node: Node) -> str:
             try:
-                with doing(node.name, "looks whether it can keep the old version"):
+                with doing(node.name, "checking that it can store rollback data"):
                     self._need_package(await self.agent(node).ask("keepable", self.unit(node), timeout_s=_ASKED_S))
             except HostUnreachableError:
                 raise

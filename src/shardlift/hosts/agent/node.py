@@ -158,8 +158,8 @@ def require_success(host: str, ended: Completed) -> bytes:
     cause = next((line.removeprefix(CAUSE) for line in lines if line.startswith(CAUSE)), "")
     remedy = next((line.removeprefix(_REMEDY) for line in lines if line.startswith(_REMEDY)), None)
     if not cause:
-        cause = f"the host agent ended with {ended.code} and said: {ended.stderr.strip()[-300:] or 'nothing'}"
-        remedy = "retry; if it happens again, report these words"
+        cause = f"the host agent exited with code {ended.code}: {ended.stderr.strip()[-300:] or 'no output'}"
+        remedy = "try again; if it happens again, report this message"
     else:
         cause = with_tool_error(cause, lines)
     raise DriverError(f"{host}: {cause}", remedy=remedy)

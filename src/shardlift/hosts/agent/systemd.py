@@ -314,7 +314,7 @@ class HostAgent(MoveAgent):
             if seen.code:
                 raise DriverError(
                     f"{self.host.name}: the host agent is missing, and Shardlift cannot upload it: {put.stderr[-300:]}",
-                    remedy=advise("let an administrator run the commands that `shardlift host sudoers` prints"),
+                    remedy=advise("ask an administrator to run the commands that `shardlift host sudoers` prints"),
                 )
         if protocol := read_protocol(Answer(seen.stdout)):
             return (AGENT,), protocol
@@ -330,7 +330,7 @@ def _plain(line: str) -> str:
     """Return a line that the agent accepts in a note. One that is cut says so, because it may be a request."""
     text = printable(line).encode("ascii", "backslashreplace").decode()
     if len(text) > _NOTE_LINE_MAX:
-        return f"(too long, and cut) {text[: _NOTE_LINE_MAX // 2]}..."
+        return f"(truncated) {text[: _NOTE_LINE_MAX // 2]}..."
     return text.rstrip("\\ ")
 
 

@@ -175,7 +175,7 @@ async def check_writable(services: Services, sources: Sources, upgrade: Upgrade)
                 "",
                 "a file that the upgrade must edit is not writable",
                 str(file),
-                "let Shardlift's user write to it. As root, Shardlift edits a file as the owner of its directory",
+                "make it writable for Shardlift's user. As root, Shardlift edits a file as the owner of its directory",
             )
 
 
@@ -196,7 +196,7 @@ async def check_surroundings(services: Services, sources: Sources, upgrade: Upgr
         yield warn(service, "this service will not be upgraded, and may stop working", cause, remedy)
     if upgrade.dashboards:
         reason = "Kibana or Dashboards is upgraded after the nodes, and is unavailable until then"
-        remedy = "tell its users. It also stays down while a canary of a new major version waits"
+        remedy = "notify its users. It also stays down while a canary of a new major version is waiting for approval"
         yield warn("", reason, some(sorted(upgrade.dashboards)), remedy)
     if upgrade.final.obstacle:
         remedy = "upgrade the other services yourself, and then restore the variable in the edited lines"

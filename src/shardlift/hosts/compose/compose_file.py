@@ -38,7 +38,9 @@ class ComposeFile:
         except YAMLError as error:  # its message quotes the file, which can have passwords
             mark = error.problem_mark if isinstance(error, MarkedYAMLError) else None
             place = f" at line {mark.line + 1}" if mark else ""
-            raise DriverError(f"{name} is not one valid YAML document{place}", remedy="fix it, then retry") from None
+            raise DriverError(
+                f"{name} is not one valid YAML document{place}", remedy="fix it, then try again"
+            ) from None
 
     def find(self, *path: str) -> Node | None:
         """Return the value at this path, through aliases and merges. For `NAME=value`, that is the whole item."""
@@ -126,7 +128,7 @@ class ComposeFile:
         if not isinstance(node, MappingNode | SequenceNode) or node.flow_style:
             raise DriverError(
                 f"Shardlift cannot edit {'.'.join(path)} in {self.name} without changing other lines",
-                remedy=f"write {path[-1]} there as a block of its own, with one entry on each line",
+                remedy=f"write {path[-1]} there as a separate block, with one entry per line",
             )
         return node
 

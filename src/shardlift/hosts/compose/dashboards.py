@@ -69,7 +69,7 @@ async def _wait_until_ready(services: Services, service: str, timeout_s: float) 
             problem = "has exited" if crashed else f"is not ready after {timeout_s:.0f} s"
             raise DriverError(
                 f"the nodes are running, but {service} {problem}{cause_in(await services.read_log(container, 40))}",
-                remedy=advise("see `{}`, fix the cause, then retry", command("docker logs {}", container.name)),
+                remedy=advise("see `{}`, fix the cause, then try again", command("docker logs {}", container.name)),
             )
         await asyncio.sleep(_POLL_S)
 

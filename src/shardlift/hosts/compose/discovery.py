@@ -41,7 +41,7 @@ async def discover_project(host: SshHost, requested: ComposeProject) -> ComposeP
             f"no Compose project in {requested.directory} is running on {host.name}",
             field="--compose",
             value=requested.directory,
-            remedy="give the directory that `docker compose ls` shows, or start the project. Swarm stacks and "
+            remedy="specify the directory that `docker compose ls` shows, or start the project. Swarm stacks and "
             "containers from `docker run` are not supported",
         )
     found = zip(running, await on_each(running, lambda one: probe_node(docker, one)), strict=True)
@@ -71,7 +71,7 @@ async def probe_node(docker: Docker, container: Container) -> ComposeNode | None
     if processes.code and not re.search(r"(?i)is not running|is restarting|no such container", processes.stderr):
         raise DriverError(
             f"cannot list the processes of {container.service}: {summarize_error(processes)}",
-            remedy="fix the cause, then retry",
+            remedy="fix the cause, then try again",
         )
     paths = dict(_PATH_OPTION.findall(processes.stdout.decode(errors="replace")))
     if "home" not in paths:
@@ -132,7 +132,7 @@ async def _open_docker(host: SshHost, requested: ComposeProject) -> tuple[Docker
             f"{requested.directory} on {host.name}: {cause}",
             field="--compose",
             value=requested.directory,
-            remedy="give the directory of the Compose file",
+            remedy="specify the directory that contains the Compose file",
         )
     return Docker(host, replace(project, docker_id=docker_id), retry_s=0), real.stdout.decode().removesuffix("\n")
 
@@ -162,7 +162,7 @@ def _require_supported(containers: Sequence[Container], nodes: Sequence[ComposeN
             "define one service for each node",
         )
     if any(one.get_label("version").startswith("1.") for one in containers):
-        raise refuse("Compose 1 has created these containers", "recreate them with `docker compose up -d`")
+        raise refuse("these containers were created by Compose 1", "recreate them with `docker compose up -d`")
     if bundled := [node.service for node in nodes if any(name in node.home for name in _OTHER_PRODUCTS)]:
         raise refuse(f"the engine in {some(bundled)} is part of Wazuh or Graylog, which upgrade it themselves", _BY_URL)
     if len({list_label_files(one) for one in containers}) > 1:

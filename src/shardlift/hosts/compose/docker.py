@@ -84,7 +84,7 @@ class Docker:
         result = await self.call(argv, stdin=stdin, timeout_s=timeout_s)
         if result.code:
             raise DriverError(
-                f"{self.host.name}: cannot {action}: {summarize_error(result)}", remedy="fix the cause, then retry"
+                f"{self.host.name}: cannot {action}: {summarize_error(result)}", remedy="fix the cause, then try again"
             )
         return result.stdout
 
@@ -120,7 +120,7 @@ class Docker:
         if result.code:
             raise DriverError(
                 f"{self.host.name}: cannot list containers: {summarize_error(result)}",
-                remedy="fix the cause, then retry",
+                remedy="fix the cause, then try again",
             )
         return tuple(map(Container.parse, json.loads(result.stdout)))
 
@@ -134,7 +134,7 @@ class Docker:
         if result.code and "no such" not in result.stderr.lower():
             raise DriverError(
                 f"{self.host.name}: cannot inspect the image {image}: {summarize_error(result)}",
-                remedy="fix the cause, then retry",
+                remedy="fix the cause, then try again",
             )
         return None if result.code else result.stdout.decode().strip()
 
@@ -161,7 +161,7 @@ class Docker:
             received = b""
             while not received.endswith(_READY):  # a login shell may print something first
                 if not (part := await asyncio.get_running_loop().sock_recv(channel, 1024)):
-                    raise ConnectionRefusedError(ECONNREFUSED, f"nothing listens on port {port} in {service}")  # noqa: TRY301
+                    raise ConnectionRefusedError(ECONNREFUSED, f"nothing is listening on port {port} in {service}")  # noqa: TRY301
                 received = received[-len(_READY) :] + part
         except BaseException:
             channel.close()
@@ -199,7 +199,7 @@ class Docker:
         if _DAEMON_DOWN.search(result.stderr):
             raise HostUnreachableError(
                 f"{self.host.name}: Docker is not responding: {summarize_error(result)}",
-                remedy="start Docker, then retry",
+                remedy="start Docker, then try again",
             )
         return result
 

@@ -72,7 +72,7 @@ class ComposeDriver(ComposeInspection, Revertible):
             if finding.severity is Severity.BLOCK and not (await services.state.read()).is_switched(place.service):
                 raise DriverError(
                     f"{node.name}: {finding.reason} ({finding.evidence})",
-                    remedy=advise("{}; then retry", finding.remedy),
+                    remedy=advise("{}; then try again", finding.remedy),
                 )
         if (plan := (await services.state.read()).find_plan(place.service)) is not None:
             await services.project.rewrite(apply=plan.edits, dry_run=True)

@@ -66,7 +66,7 @@ class FileEdit:
                 elif forward:
                     raise EditConflictError(
                         f"line {start + 1} of {self.file} was edited after Shardlift planned its change",
-                        remedy=advise("set it back to `{}`, then retry", shown(source[0]).strip()),
+                        remedy=advise("set it back to `{}`, then try again", shown(source[0]).strip()),
                     )
         joined = "".join(lines)
         return joined if text.endswith("\n") else joined.removesuffix(line_ending(text))

@@ -53,7 +53,7 @@ class Images:
     async def read_contents(self, image: str, home: str) -> ImageContents:
         image_id = await self._docker.find_image(image)
         if image_id is None:
-            raise DriverError(f"the image {image} is gone", remedy="pull or build it again, then retry")
+            raise DriverError(f"the image {image} is gone", remedy="pull or build it again, then try again")
         if image_id not in self._contents:
             script = 'cd "$1" && printf "%s\\n" lib/*.jar plugins/*/ modules/*/; :'
             output = await self._docker.run(*_RUN, image_id, "-c", script, "sh", home, action=f"inspect {image}")
@@ -76,7 +76,7 @@ class Images:
         if await self._docker.find_image(image_id) is None:
             raise DriverError(
                 f"the old image {name} ({image_id[:19]}) was deleted, and the registry does not have it",
-                remedy="load it from a backup or from another host, then retry",
+                remedy="load it from a backup or from another host, then try again",
             )
 
     async def tag(self, image: str, name: str) -> None:

@@ -66,7 +66,7 @@ class ComposeInspection(Hosts):
             if (plan := upgrade.nodes.get(place.service)) is not None:
                 container, current = await self._services.require(place.service), self._get_release(node)
                 rehearsal = ComposeRehearsal(self._services, place, container, plan, str(current.engine))
-                with doing(node.name, f"rehearses the start with {rehearse.reference}"):
+                with doing(node.name, f"rehearsing the start with {rehearse.reference}"):
                     result = await rehearsal.rehearse_upgrade(str(current.version), rehearse)
                 reports[node.name] = replace(reports[node.name], rehearsal=result)
         return reports
@@ -101,7 +101,7 @@ class ComposeInspection(Hosts):
         try:
             sources = await self._services.project.load()
             for node in nodes:
-                with doing(node.name, "checks its container and the Compose files"):
+                with doing(node.name, "checking its container and the Compose files"):
                     reports[node.name] = await self._inspect_node(sources, node)
             if image is not None and (upgrade := await self._plan(image)) is not None:
                 shared += [one async for one in checks.check_writable(self._services, sources, upgrade)]
@@ -148,7 +148,7 @@ class ComposeInspection(Hosts):
                 findings.append(checks.block(node.name, f"the new image is not {target.reference}", evidence, remedy))
             elif missing := [one for one in old.plugins if one not in new.plugins and not is_built_in(one, target)]:
                 remedy = "if your indices need them, install them in a Dockerfile with a version argument"
-                findings.append(checks.warn(node.name, "the new image lacks plugins", some(missing), remedy))
+                findings.append(checks.warn(node.name, "the new image is missing plugins", some(missing), remedy))
         return findings
 
     async def _plan(self, image: Image, key: str = "") -> Upgrade | None:
@@ -165,7 +165,7 @@ class ComposeInspection(Hosts):
         await services.docker.pull(services.helper_image, PULL_REMEDY)
         for service, plan in upgrade.plans.items() if upgrade else ():
             if await services.docker.find_image(plan.staged) is None:
-                with doing(service, f"{'builds' if plan.image.builds else 'pulls'} {plan.new_image}"):
+                with doing(service, f"{'building' if plan.image.builds else 'pulling'} {plan.new_image}"):
                     await services.images.stage(await services.project.resolve(), service, plan.image, plan.staged)
 
     def _get_place(self, node: Node) -> ComposeNode:

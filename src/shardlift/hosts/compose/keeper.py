@@ -24,7 +24,7 @@ class ComposeKeeper(ComposeDriver, Keeper):
         services, problems = self._services, {}
         for node in nodes:
             try:
-                with doing(node.name, "checks that it can store rollback data"):
+                with doing(node.name, "checking that it can store rollback data"):
                     helper = await self._open_helper(node, create=False)
                     mounts = map(helper.container.find_mount, self._get_place(node).data_paths)
                     if any(mount is None or mount.kind == "tmpfs" for mount in mounts):
@@ -70,7 +70,7 @@ class ComposeKeeper(ComposeDriver, Keeper):
         services, place = self._services, self._get_place(node)
         plan, engine = (await self._require_upgrade(key)).nodes[place.service], str(self._get_release(node).engine)
         async with services.planning:
-            with doing(node.name, "rehearses the rollback"):
+            with doing(node.name, "rehearsing the rollback"):
                 rehearsal = ComposeRehearsal(services, place, await services.require(place.service), plan, engine)
                 return await rehearsal.rehearse_rollback(rollback_key(key, node))
 

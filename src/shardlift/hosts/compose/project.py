@@ -111,7 +111,7 @@ class Project:
         try:
             return result.stdout.decode()
         except UnicodeDecodeError:
-            raise DriverError(f"{file} is not UTF-8", remedy="convert it to UTF-8, then retry") from None
+            raise DriverError(f"{file} is not UTF-8", remedy="convert it to UTF-8, then try again") from None
 
     async def is_writable(self, file: File) -> bool:
         return (await self._docker.call(self._build_command(file, _WRITABLE))).code == 0
@@ -134,7 +134,7 @@ class Project:
         for file in dict.fromkeys(edit.file for edit in (*apply, *undo)):
             text = before = await self.read(file)
             if text is None or before is None:
-                raise DriverError(f"{file} is missing", remedy="restore the file, then retry")
+                raise DriverError(f"{file} is missing", remedy="restore the file, then try again")
             for edit in undo:
                 text = edit.undo(text) if edit.file == file else text
             for edit in apply:

@@ -49,7 +49,7 @@ class Services:
         if (container := await self.find(service)) is None:
             raise DriverError(
                 f"the service {service} has no container",
-                remedy=advise("create it with `docker compose up -d`, then retry"),
+                remedy=advise("create it with `docker compose up -d`, then try again"),
             )
         return container
 
@@ -78,7 +78,8 @@ class Services:
         before = await self.find(service)
         if before is not None and before.is_active:
             raise DriverError(
-                f"the service {service} was started during the task", remedy="retry, and leave it stopped meanwhile"
+                f"the service {service} was started during the task",
+                remedy="try again, and leave it stopped during the task",
             )
         if before is not None and not before.is_held:
             async with self.state.update() as state:
@@ -139,7 +140,9 @@ class Services:
                 problem = f"it would run {container.image}", f"set its image to {expected}"
         if problem is not None and not container.is_active:
             await self.hold(node)
-            raise DriverError(f"Shardlift will not start {service}: {problem[0]}", remedy=f"{problem[1]}, then retry")
+            raise DriverError(
+                f"Shardlift will not start {service}: {problem[0]}", remedy=f"{problem[1]}, then try again"
+            )
         return container
 
     async def read_file(self, container: Container, path: str) -> bytes | None:
@@ -150,7 +153,7 @@ class Services:
                 return None
             raise DriverError(
                 f"cannot read {path} in {container.service}: {summarize_error(result)}",
-                remedy="fix the cause, then retry",
+                remedy="fix the cause, then try again",
             )
         with tarfile.open(fileobj=io.BytesIO(result.stdout)) as archive:
             content = archive.extractfile(archive.getmembers()[0])

@@ -131,6 +131,6 @@ class StateFile:
         if result.code:
             raise DriverError(
                 f"{self._host.name}: cannot {action} {self.path}: {summarize_error(result)}",
-                remedy="check the permissions and the free space there, then retry",
+                remedy="check the permissions and the free space there, then try again",
             )
         return result.stdout

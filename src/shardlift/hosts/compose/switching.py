@@ -29,7 +29,7 @@ async def switch_forward(services: Services, service: str) -> None:
             await services.project.rewrite(undo=plan.edits)
             raise DriverError(
                 f"the edit for {service} would also change {some(sorted(others))}",
-                remedy="give each service its own image and environment, then retry",
+                remedy="give each service its own image and environment, then try again",
             )
         await services.images.tag(plan.staged, plan.new_image)
 

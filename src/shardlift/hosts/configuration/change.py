@@ -47,6 +47,6 @@ def shown(text: str) -> str:
 def require_short(text: str, file: str) -> None:
     if len(text) > _CHARACTERS_MAX:
         raise DriverError(
-            f"{file} has {len(text)} characters, and Shardlift reads at most {_CHARACTERS_MAX}",
-            remedy="shorten it, then retry",
+            f"{file} has {len(text)} characters, and the limit is {_CHARACTERS_MAX}",
+            remedy="shorten it, then try again",
         )

@@ -126,8 +126,8 @@ def _as_percentage(line: str) -> str:
 def _why_refused(line: str, java: int) -> str:
     instead = _as_percentage(line)
     if instead != line:
-        return f"Shardlift writes {instead.strip()} instead of {line.strip()}, which Java {java} refuses"
-    return f"Shardlift leaves out {shown(line.strip())}, because Java {java} refuses it"
+        return f"Shardlift writes {instead.strip()} instead of {line.strip()}, which Java {java} rejects"
+    return f"Shardlift omits {shown(line.strip())}, which Java {java} rejects"
 
 
 def _names(lines: Iterable[str], java: int) -> set[str]:

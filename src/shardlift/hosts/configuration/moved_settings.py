@@ -89,7 +89,7 @@ def without_bootstrap(own: bytes, file: str) -> Change:
     """
     text = SettingsFile(own, file).text
     new = _without_bootstrap(text, file)
-    note = "Shardlift removes the names of the first masters, because the node returns empty"
+    note = "Shardlift removes the list of initial masters, because the node rejoins empty"
     return Change.of(file, text, new, (note,) if new != text else ())
 
 

@@ -84,15 +84,15 @@ def translate_settings(own: bytes, source: Release, target: Release) -> Change:
     file = SettingsFile(own, f"{source.engine}.yml")
     if source.engine is not target.engine:
         raise DriverError(
-            f"Shardlift cannot translate {file.name} for {target}, which has other settings for TLS and users",
-            remedy=f"write {target.engine}.yml by hand",
+            f"Shardlift cannot translate {file.name} for {target}, which uses different settings for TLS and users",
+            remedy=f"write {target.engine}.yml manually",
         )
     switched_on = target.secured and _is_elasticsearch_8(target) and not _is_elasticsearch_8(source)
     if switched_on and _SECURITY not in file.settings:
         raise DriverError(
-            f"{file.name} does not set {_SECURITY}, and {target} switches security on and then requires TLS between "
-            "nodes",
-            remedy=advise("add `{}: false`, or set up TLS and add `{}: true`; then retry", _SECURITY, _SECURITY),
+            f"{file.name} does not set {_SECURITY}, and {target} enables security by default, which requires TLS "
+            "between nodes",
+            remedy=advise("add `{}: false`, or set up TLS and add `{}: true`; then try again", _SECURITY, _SECURITY),
         )
     return _translated(own, file, target, Edits(), [])
 
@@ -108,7 +108,9 @@ def translate_created(
     edits, notes = Edits(), list[str]()
     for name in sorted(BOOTSTRAP & file.settings.keys()):
         edits.names[name] = None
-        notes.append(f"Shardlift removed {name}: it may only bootstrap a new cluster, and this node joins one")
+        notes.append(
+            f"Shardlift removed {name}: it is only for bootstrapping a new cluster, and this node joins an existing one"
+        )
     if source is not target.engine and "node.roles" in file.settings:
         before = _roles(file.settings["node.roles"])
         after = role_words(before, target)
@@ -117,7 +119,7 @@ def translate_created(
             notes.append(f"node.roles is now {', '.join(after) or 'empty'}")
     if target.secured and _SECURITY not in file.settings:
         edits.added[_SECURITY] = "false"
-        notes.append(f"Shardlift added {_SECURITY}: false, or {target} would require TLS between nodes")
+        notes.append(f"Shardlift added {_SECURITY}: false, because {target} would otherwise require TLS between nodes")
     for name, value in {**defaults, **fixed}.items():
         if name not in file.settings:
             edits.added[name] = json.dumps(value)
@@ -155,8 +157,8 @@ def _replace_role_flags(settings: Mapping[str, Setting], target: Release, edits:
         has = _BOOLEANS.get(value)
         if has is None:
             raise DriverError(
-                f"{target} refuses {name}, and Shardlift cannot translate its value {value!r}",
-                remedy="replace it by node.roles, then retry",
+                f"{target} rejects {name}, and Shardlift cannot translate its value {value!r}",
+                remedy="replace it with node.roles, then try again",
             )
         wanted[_ROLE_FLAGS[name]] = has
     wanted = dict.fromkeys(("master", "data", "ingest", "ml", "remote_cluster_client"), True) | wanted
@@ -167,8 +169,8 @@ def _replace_role_flags(settings: Mapping[str, Setting], target: Release, edits:
         return
     edits.added["node.roles"] = f"[{', '.join(sorted(role for role, has in wanted.items() if has))}]"
     notes.append(
-        f"Shardlift replaces {', '.join(flags)} by node.roles: {edits.added['node.roles']}, because {target} refuses "
-        "the old names"
+        f"Shardlift replaces {', '.join(flags)} with node.roles: {edits.added['node.roles']}, because {target} "
+        "rejects the old names"
     )
 
 
@@ -184,20 +186,20 @@ def _rename(
             continue
         if removed.decide:
             raise DriverError(
-                f"{target} refuses {name}, and Shardlift does not remove it: {removed.why}",
+                f"{target} rejects {name}, and Shardlift does not remove it: {removed.why}",
                 remedy=removed.instead,
             )
         new = None if removed.new is None else removed.renamed(name)
         if new is None:
-            notes.append(f"Shardlift removes {name}, which {target} refuses: {removed.why}")
+            notes.append(f"Shardlift removes {name}, which {target} rejects: {removed.why}")
         elif new in settings:
-            notes.append(f"Shardlift removes {name}, which {target} refuses: the file already has {new}")
+            notes.append(f"Shardlift removes {name}, which {target} rejects: the file already has {new}")
             new = None
         elif new in new_names.values():
             raise DriverError(
-                f"{target} has only {new} for {name} and another setting of the file",
-                remedy=f"replace both by {new}, then retry",
+                f"{target} merges {name} and another setting in the file into {new}",
+                remedy=f"replace both with {new}, then try again",
             )
         else:
-            notes.append(f"Shardlift renames {name} to {new}, because {target} refuses the old name")
+            notes.append(f"Shardlift renames {name} to {new}, because {target} rejects the old name")
         new_names[name] = new

@@ -125,8 +125,8 @@ class SettingsFile:
         if found != expected:
             names = ", ".join([*edits.names, *edits.values, *edits.added])
             raise DriverError(
-                f"Shardlift cannot change {names} in {self.name} without damage to other settings",
-                remedy="give each its own line, and no anchor that other lines use; then retry",
+                f"Shardlift cannot change {names} in {self.name} without affecting other settings",
+                remedy="put each on its own line, without an anchor that other lines use; then try again",
             )
 
 
@@ -149,8 +149,8 @@ def _decoded(content: bytes, file: str) -> str:
     except UnicodeDecodeError as error:
         line = content.count(b"\n", 0, error.start) + 1
         raise DriverError(
-            f"line {line} of {file} is not UTF-8, and the engine refuses it, too",
-            remedy="save the file as UTF-8, then retry",
+            f"line {line} of {file} is not UTF-8, so the engine would also reject it",
+            remedy="save the file as UTF-8, then try again",
         ) from None
 
 
@@ -160,7 +160,8 @@ def _read(text: str, file: str) -> tuple[Setting, ...]:
     for number, line in enumerate(text.split("\n"), 1):
         if line.count("[") + line.count("{") > _BRACKETS_MAX:
             raise DriverError(
-                f"line {number} of {file} has more than {_BRACKETS_MAX} brackets", remedy="split the line, then retry"
+                f"line {number} of {file} has more than {_BRACKETS_MAX} brackets",
+                remedy="split the line, then try again",
             )
     reader = YAML(typ="safe", pure=True)
     reader.Scanner = _Scanner
@@ -168,15 +169,15 @@ def _read(text: str, file: str) -> tuple[Setting, ...]:
     try:
         root = reader.compose(text)
     except (YAMLError, RecursionError, ValueError, OverflowError) as error:  # the last two: `"\\U99999999"`
-        mark, problem = getattr(error, "problem_mark", None), str(getattr(error, "problem", "it is not YAML"))
+        mark, problem = getattr(error, "problem_mark", None), str(getattr(error, "problem", "it is not valid YAML"))
         where = f"line {mark.line + 1} of {file}" if mark else file
         if "\\t" in problem:
-            problem = "there is a tab where YAML allows only spaces"
-        raise DriverError(f"Shardlift cannot read {where}: {problem}", remedy="correct it, then retry") from None
+            problem = "it contains a tab where YAML allows only spaces"
+        raise DriverError(f"Shardlift cannot read {where}: {problem}", remedy="correct it, then try again") from None
     if root is None:
         return ()
     if not isinstance(root, MappingNode):
-        raise DriverError(f"{file} has no settings of the form `name: value`", remedy="correct it, then retry")
+        raise DriverError(f"{file} has no settings of the form `name: value`", remedy="correct it, then try again")
     entries = tuple(_entries(root, text, "", file))
     seen: dict[str, Setting] = {}
     for setting in (setting for entry in entries for setting in entry.settings()):
@@ -184,7 +185,7 @@ def _read(text: str, file: str) -> tuple[Setting, ...]:
         if first is not setting:
             lines = " and ".join(str(text.count("\n", 0, one.start) + 1) for one in (first, setting))
             raise DriverError(
-                f"{file} has {setting.name} twice, in lines {lines}", remedy="remove one of them, then retry"
+                f"{file} sets {setting.name} twice, on lines {lines}", remedy="remove one of them, then try again"
             )
     return entries
 
@@ -194,7 +195,9 @@ def _entries(section: MappingNode, text: str, prefix: str, file: str) -> Iterato
         start, key_end = key.start_mark.index, key.end_mark.index
         if not isinstance(key, ScalarNode):
             line = key.start_mark.line + 1
-            raise DriverError(f"line {line} of {file} has a name that is no text", remedy="correct it, then retry")
+            raise DriverError(
+                f"line {line} of {file} has a key that is not a string", remedy="correct it, then try again"
+            )
         value_start, end = value.start_mark.index, _content_end(value, text)
         content = text[value_start:end]
         parts: tuple[Setting, ...] = ()

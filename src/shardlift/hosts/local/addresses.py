@@ -37,7 +37,7 @@ def allocate(home: Path, count: int, taken: frozenset[str]) -> tuple[Endpoint, .
         if free:
             found.append((address, HTTP_PORT, TRANSPORT_PORT))
     raise DriverError(
-        f"only {len(found)} of {count} addresses in 127/8 are free", remedy="delete clusters that you do not need"
+        f"only {len(found)} of {count} addresses in 127/8 are free", remedy="delete clusters that you no longer need"
     )
 
 

@@ -32,7 +32,7 @@ class LocalConnections:
             )  # fmt: skip
         except OSError as error:
             raise DriverError(
-                f"cannot start a command on {host}: {error}", remedy="fix the cause, then retry"
+                f"cannot start a command on {host}: {error}", remedy="fix the cause, then try again"
             ) from None
         try:
             before = b""

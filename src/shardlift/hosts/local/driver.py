@@ -85,7 +85,7 @@ class LocalDriver(AgentKeeper, Provisioner):
             for folder in (paths.data, paths.logs, paths.tmp):
                 folder.mkdir(mode=0o750, exist_ok=True)
             user, engine = self._users.own(paths), self._store.unpacked(image.id)
-            user.require(paths.root, "the node's folder")
+            user.require(paths.root, "the node's directory")
             if not paths.state.exists():
                 write_json(paths.state, {"heap_mib": heap_mib, "node_id": node.id})
             if not paths.config.exists():
@@ -124,7 +124,8 @@ class LocalDriver(AgentKeeper, Provisioner):
 
     async def survey(self, node: Node, host: str) -> NewHost:
         raise DriverError(
-            f"{node.name} cannot move to {host}: all nodes of this cluster run on this machine", remedy="name no host"
+            f"{node.name} cannot move to {host}: all nodes of this cluster run on this machine",
+            remedy="do not specify a host",
         )
 
     async def snapshot_folder(self, node: Node) -> str:
@@ -154,8 +155,8 @@ class LocalDriver(AgentKeeper, Provisioner):
         saved = await super().backup(node, key=path_part(key, "key"))
         for name in _SETTINGS.keys() & saved.links:
             raise DriverError(
-                f"{self.unit(node)}/config/{name} is a link, so Shardlift cannot translate its settings",
-                remedy="replace the link by a copy of the file, then retry",
+                f"{self.unit(node)}/config/{name} is a symbolic link, so Shardlift cannot translate its settings",
+                remedy="replace the link with a copy of the file, then try again",
             )
         return saved
 
@@ -173,7 +174,9 @@ class LocalDriver(AgentKeeper, Provisioner):
     async def restore(self, node: Node, image: Image, *, key: str, zone: str | None = None) -> Restored:
         """Replace one file after the other. A file that fits does not change again, so a crash does no harm."""
         if running := await self.process(node):
-            raise DriverError(f"{node.name} still runs as process {running.pid}", remedy="stop it, then retry")
+            raise DriverError(
+                f"{node.name} is still running as process {running.pid}", remedy="stop it, then try again"
+            )
         paths, agent, unit = NodePaths.of(self._nodes, node), self.agent(node), self.unit(node)
         report, done = paths.backups / path_part(key, "key") / "restored.json", {"image": image.id, "key": key}
         await self._on(node, partial(_take_up, key=key))
@@ -207,7 +210,7 @@ class LocalDriver(AgentKeeper, Provisioner):
         source = next((name for name in (target, *_SETTINGS) if name in saved.files), target)
         own = await self.read(node, source) or await self.agent(node).saved(key, self.unit(node), source)
         if not own:
-            raise DriverError(f"{self.unit(node)}/config has no {source}", remedy="put the file back, then retry")
+            raise DriverError(f"{self.unit(node)}/config has no {source}", remedy="restore the file, then try again")
         repository = {render.PATH_REPO: [str(NodePaths.of(self._nodes, node).snapshots)]}
         change = translate_created(own, _SETTINGS[source], release, {render.ZONE: zone} if zone else {}, repository)
         files |= {} if change.content == await self.read(node, target) else {target: change.content}
@@ -215,8 +218,8 @@ class LocalDriver(AgentKeeper, Provisioner):
         for other in {*EngineKind} - {image.engine}:
             left = {
                 yml_name(other): f"{yml_name(other)} is now {target}",
-                f"{other}.keystore": f"{release} cannot read {other}.keystore and makes a new keystore: add your "
-                f"secure settings again with {image.engine}-keystore",
+                f"{other}.keystore": f"{release} cannot read {other}.keystore and creates a new keystore: "
+                f"add your secure settings again with {image.engine}-keystore",
             }
             for name in sorted(kept & left.keys()):
                 files[name] = None
@@ -227,8 +230,8 @@ class LocalDriver(AgentKeeper, Provisioner):
     async def prepare_return(self, node: Node, image: Image, *, upgrade: str) -> None:
         if not (backup := NodePaths.of(self._nodes, node).backups / path_part(upgrade, "key")).is_dir():
             raise DriverError(
-                f"the backup that the upgrade has made of {node.name} is gone",
-                remedy=f"put {backup} back, if you have a copy",
+                f"the pre-upgrade configuration backup of {node.name} is missing",
+                remedy=f"restore {backup}, if you have a copy",
             )
         await self.prepare(image)
 
@@ -279,7 +282,7 @@ class LocalDriver(AgentKeeper, Provisioner):
         if image_id is None:
             raise DriverError(
                 f"the node {paths.root.name} has no engine at {paths.engine}",
-                remedy="run the command on the machine that has the node",
+                remedy="run the command on the machine that hosts the node",
             )
         return self._store.unpacked(image_id)
 

@@ -58,8 +58,8 @@ def walk(parent: int, at: str = "", depth: int = 0) -> Iterator[Entry]:
     """
     if depth > _DEPTH_MAX:
         raise DriverError(
-            f"folders are nested more than {_DEPTH_MAX} deep at {at[:80]!r}...",
-            remedy="no engine makes such folders, so remove them, then retry",
+            f"directories are nested more than {_DEPTH_MAX} deep at {at[:80]!r}...",
+            remedy="the engine does not create such directories; remove them, then try again",
         )
     with os.scandir(parent) as found:
         for name in (one.name for one in found):
@@ -77,15 +77,15 @@ def remove(path: Path, *, ignore_errors: bool = False) -> None:
     """Delete the folder and its content. `rmtree` also works with descriptors, so it never leaves through a link."""
     if mount := _find_mount(path):
         raise DriverError(
-            f"Shardlift cannot delete {path}: a file system is mounted at {mount}", remedy="unmount it, then retry"
+            f"Shardlift cannot delete {path}: a file system is mounted at {mount}", remedy="unmount it, then try again"
         )
     try:
         shutil.rmtree(path, ignore_errors=ignore_errors)
     except RecursionError:
         if not ignore_errors:
             raise DriverError(
-                f"Shardlift cannot delete {path}: its folders are nested more deeply than any engine does it",
-                remedy=advise("run `{}`, then retry", command("rm -rf {}", path)),
+                f"Shardlift cannot delete {path}: its directories are nested too deeply",
+                remedy=advise("run `{}`, then try again", command("rm -rf {}", path)),
             ) from None
 
 

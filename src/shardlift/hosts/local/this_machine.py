@@ -32,7 +32,8 @@ async def in_thread(work: Callable[[], T], subject: str = "this machine") -> T:
     except OSError as error:
         where = f" at {error.filename}" if error.filename else ""
         raise DriverError(
-            f"{subject}: {error.strerror or error}{where}", remedy="check disk space, owner and mode there, then retry"
+            f"{subject}: {error.strerror or error}{where}",
+            remedy="check the free disk space, owner and permissions, then try again",
         ) from error
 
 
@@ -52,8 +53,8 @@ class ThisMachine:
             ended = await in_thread(work, self.name)
         except subprocess.TimeoutExpired:
             raise DriverError(
-                f"{self.name}: a command did not end within {timeout_s:g} s",
-                remedy="check the load and the disks of this machine, then retry",
+                f"{self.name}: a command timed out after {timeout_s:g} s",
+                remedy="check this machine's load and disks, then try again",
             ) from None
         code = ended.returncode if ended.returncode >= 0 else 128 - ended.returncode
         return Completed(code, ended.stdout, ended.stderr.decode("utf-8", "replace"))

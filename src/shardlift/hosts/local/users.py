@@ -60,9 +60,9 @@ class NodeUser:
         if blocked is not None:
             verb, right = ("enter", "o+x") if blocked.is_dir() else ("read", "o+rX")
             raise DriverError(
-                f"the user {self.name} cannot reach {what} {path}: it may not {verb} {blocked}",
+                f"the user {self.name} cannot access {what} {path}: it has no permission to {verb} {blocked}",
                 remedy=advise(
-                    "run `{}`, or move SHARDLIFT_HOME, or set SHARDLIFT_NODE_USER to another user",
+                    "run `{}`, or move SHARDLIFT_HOME, or set SHARDLIFT_NODE_USER to a different user",
                     command("chmod {} {}", right, blocked),
                 ),
             )
@@ -180,8 +180,8 @@ class SystemUsers:
         if made is None:
             raise DriverError(
                 f"Shardlift cannot create the system user {name} for this cluster's engines: {output}",
-                remedy="remove the cause, or install useradd (package `passwd` or `shadow-utils`) if it is missing; or"
-                " set SHARDLIFT_NODE_USER to an existing user for all engines",
+                remedy="fix the cause, or install useradd (package `passwd` or `shadow-utils`) if it is missing; or "
+                "set SHARDLIFT_NODE_USER to an existing user for all engines",
             )
         return made
 
@@ -196,8 +196,10 @@ class SystemUsers:
         if running:
             pid = running[0].pid
             raise DriverError(
-                f"the system user {name} of the deleted cluster still runs process {pid}",
-                remedy=advise("`{}` shows it; once it has ended, delete the cluster again", command("ps -fp {}", pid)),
+                f"the system user {name} of the deleted cluster is still running process {pid}",
+                remedy=advise(
+                    "check it with `{}`; when it has exited, delete the cluster again", command("ps -fp {}", pid)
+                ),
             )
         with self._alone():
             output = self._run("userdel", "--force", name)
@@ -222,7 +224,7 @@ class SystemUsers:
         """Run a program that manages users. Returns its error output, or why it did not run."""
         path = shutil.which(program, path=self._programs)
         if path is None:
-            return f"this machine has no program {program}"
+            return f"{program} is not installed on this machine"
         try:
             answer = subprocess.run(  # noqa: S603  # fixed words and the id of a cluster
                 [path, *arguments],
@@ -233,8 +235,8 @@ class SystemUsers:
                 stdin=subprocess.DEVNULL,
             )
         except subprocess.TimeoutExpired:
-            return f"{program} did not end within {_TIMEOUT_S} s"
-        return answer.stderr.strip() or f"{program} ended with code {answer.returncode}"
+            return f"{program} timed out after {_TIMEOUT_S} s"
+        return answer.stderr.strip() or f"{program} exited with code {answer.returncode}"
 
 
 def account_name(cluster_id: str) -> str:

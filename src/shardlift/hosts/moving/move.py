@@ -160,13 +160,16 @@ class Move:
         setting = ATTRIBUTE + self.arrival.attribute
         if self.arrival.zone and self.model.zone and setting not in settings.settings:
             reason, evidence = f"Shardlift cannot change the zone of {name}", f"{settings.name} has no {setting}"
-            found.append(
-                blocks(host, reason, evidence, "move that setting from the command line of the unit to this file")
-            )
+            found.append(blocks(host, reason, evidence, "move that setting from the unit's command line to this file"))
         if files := [path for path in old.mentions if PurePosixPath(path).name not in self.files]:
-            reason = f"{some(files)} of {name} will still have the address {self.model.address}"
+            reason = f"{some(files)} of {name} will still contain the address {self.model.address}"
             found.append(
-                warns(host, reason, f"Shardlift changes only {some([*self.files])}", "see whether that matters")
+                warns(
+                    host,
+                    reason,
+                    f"Shardlift changes only {some([*self.files])}",
+                    "check whether the old address matters there",
+                )
             )
         return found
 
@@ -203,8 +206,8 @@ class Move:
                     await asyncio.to_thread(target.write, await agent.packed(key, unit, piece.sha256, part))
         except OSError as error:
             raise DriverError(
-                f"Shardlift cannot keep {piece.name} in {path.parent} on its way: {error.strerror}",
-                remedy="free that disk, or let TMPDIR name another one; then retry",
+                f"Shardlift cannot buffer {piece.name} in {path.parent}: {error.strerror}",
+                remedy="free up space on that disk, or point TMPDIR to a different one; then try again",
             ) from None
         if await asyncio.to_thread(digest, path) != piece.sha256:
-            raise DriverError(f"{piece.name} of {self.model.name} arrived damaged", remedy="retry")
+            raise DriverError(f"{piece.name} of {self.model.name} was corrupted in transit", remedy="retry")

@@ -93,16 +93,16 @@ def _of_layer(node: str, host: str, served: Served, callers: Callers, now: datet
     if new is None:
         yield warns(
             host,
-            f"Shardlift cannot read {path}, so it does not know yet whether that certificate fits {host}",
-            "the file has a password",
-            f"you need not do anything: before any node stops, the task asks a copy of {node} on {host}",
+            f"Shardlift cannot read {path}, so it cannot yet verify that the certificate is valid for {host}",
+            "the file is password-protected",
+            f"no action is needed: before any node stops, the task checks a copy of {node} on {host}",
         )
         return
-    key = "with the password of the present file" if path.endswith(_STORES) else "with its key"
-    put = f"and put it at {path} on {host}, {key}: Shardlift keeps it"
+    key = "with the same password as the current file" if path.endswith(_STORES) else "with its key"
+    put = f"and put it at {path} on {host}, {key}; Shardlift will keep it"
     if new.not_valid_after_utc < now:
         until = f"it was valid until {new.not_valid_after_utc:%Y-%m-%d}"
-        yield blocks(host, f"the certificate in {path} has expired", until, f"make a new one, {put}")
+        yield blocks(host, f"the certificate in {path} has expired", until, f"issue a new one, {put}")
     yield from _wrong_names(node, host, served, callers, put)
     if served.layer == TRANSPORT:
         yield from _unlisted(host, served, callers, put)
@@ -111,14 +111,14 @@ def _of_layer(node: str, host: str, served: Served, callers: Callers, now: datet
     if served.layer == HTTP and callers.pinned == old:
         yield blocks(
             host,
-            f"Shardlift would refuse the certificate in {path}",
-            f"it trusts only the one that {node} has now",
-            "adopt the cluster again, with --ca or with the fingerprint of the authority",
+            f"Shardlift would reject the certificate in {path}",
+            f"it trusts only the current certificate of {node}",
+            "adopt the cluster again, with --ca or with the CA's fingerprint",
         )
     elif old.issuer != new.issuer:
         yield warns(
             host,
-            f"another authority has signed {path} on {host}",
+            f"{path} on {host} is signed by a different CA",
             f"{new.issuer.rfc4514_string()} instead of {old.issuer.rfc4514_string()}",
             "make sure that Shardlift, the clients and all nodes trust it",
         )
@@ -144,9 +144,11 @@ def _wrong_names(node: str, host: str, served: Served, callers: Callers, put: st
         valid = [name for name in (*wanted, *before) if covers(has, name)] or sorted(has) or ["no name"]
         yield (blocks if refused else warns)(
             host,
-            f"{served.path} is valid for {some(valid)}, and not for {some(lacking)}",
-            f"{who} would refuse {node}" if refused else f"whoever calls {node} so, and checks names, would refuse it",
-            f"make a certificate for {', '.join(wanted)}, {put}",
+            f"{served.path} is valid for {some(valid)}, but not for {some(lacking)}",
+            f"{who} would reject {node}"
+            if refused
+            else f"clients that use those names for {node} and verify host names would reject it",
+            f"issue a certificate for {', '.join(wanted)}, {put}",
         )
 
 
@@ -168,8 +170,8 @@ def _unlisted(host: str, served: Served, callers: Callers, put: str) -> Iterator
             host,
             f"the subject {subject} of {served.path} is not in nodes_dn",
             f"so {some([*map(named, refusing)])} would not accept it as a node",
-            "add it to nodes_dn of each node, and run `shardlift restart`; or make a "
-            f"certificate with a subject of that list, {put}",
+            "add it to nodes_dn on each node, and run `shardlift restart`; or issue a certificate with a listed "
+            f"subject, {put}",
         )
 
 

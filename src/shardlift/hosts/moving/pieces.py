@@ -35,15 +35,16 @@ def clean(source: Path, target: Path, replaced: Mapping[str, bytes]) -> None:
                 data = old.extractfile(member) if member.isreg() else None
                 new.addfile(made, data if content is None else io.BytesIO(content))
     except tarfile.TarError as error:
-        raise DriverError(f"the files of the node arrived damaged: {error}", remedy="retry") from None
+        raise DriverError(f"the node's files were corrupted in transit: {error}", remedy="retry") from None
 
 
 def _require_inside(path: PurePosixPath, kinds: Mapping[PurePosixPath, bytes]) -> None:
     behind = any(kinds.get(folder, tarfile.DIRTYPE) != tarfile.DIRTYPE for folder in path.parents)
     if path.is_absolute() or ".." in path.parts or path in kinds or behind:
         raise DriverError(
-            f"the files of the node contain {named(str(path))}, which no folder can have",
-            remedy="find out who has changed the programs or processes of the engine's user on the old host",
+            f"the node's files contain the invalid path {named(str(path))}",
+            remedy="check whether the programs or processes of the engine's user on the old host have been tampered "
+            "with",
         )
 
 

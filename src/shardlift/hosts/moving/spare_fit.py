@@ -55,21 +55,26 @@ def misfits(node: str, host: str, old: Footprint, new: SpareSeen) -> Iterator[Fi
             yield from _folder(node, host, user, place, found)
     missing = [path for path in old.needs if new.paths[path].state in {"missing", "locked"}]
     if missing:
-        reason = f"{node} uses {some(missing)}, which {host} lacks"
-        yield warns(host, reason, "Shardlift copies no programs, and no files of other users", "put them there first")
+        reason = f"{node} uses {some(missing)}, which is missing on {host}"
+        yield warns(
+            host,
+            reason,
+            "Shardlift does not copy programs, or files of other users",
+            "install them on the new host first",
+        )
     if old.stays:
-        reason = f"{some(old.stays)} of {node} will stay behind"
-        yield warns(host, reason, f"the user {user} cannot read them", "copy them yourself after the move")
+        reason = f"{some(old.stays)} of {node} will not be copied"
+        yield warns(host, reason, f"the user {user} cannot read them", "copy them manually after the move")
     lacks = [f"the {kind} {name}" for kind, name in new.lacks if (kind, name) not in {("user", user), ("group", group)}]
     if lacks:
-        reason = f"{host} lacks {some(lacks)}, so root gets their files"
-        yield warns(host, reason, f"{node} has them on its present host", "create them there first")
+        reason = f"{host} does not have {some(lacks)}, so their files will be owned by root"
+        yield warns(host, reason, f"{node} has them on its current host", "create them on the new host first")
     if old.map_count > max(new.map_count, _PACKAGED_MAP_COUNT):
         yield warns(
             host,
             f"{node} has a higher vm.max_map_count than it will have on {host}",
             f"{old.map_count} and {max(new.map_count, _PACKAGED_MAP_COUNT)}",
-            f"set vm.max_map_count={old.map_count} in /etc/sysctl.d there, and run `sysctl --system`",
+            f"set vm.max_map_count={old.map_count} in /etc/sysctl.d on the new host, and run `sysctl --system`",
         )
 
 
@@ -82,23 +87,25 @@ def _folder(node: str, host: str, user: str, place: Place, found: PathSeen) -> I
         absent = found.state in {"missing", "locked"}
         yield (blocks if absent or place.system.startswith(_SHARED) else warns)(
             host,
-            f"the snapshot folder {path} {'does not exist' if absent else 'is on the system disk'} on {host}",
+            f"the snapshot directory {path} {'does not exist' if absent else 'is on the system disk'} on {host}",
             f"{node} has it in path.repo, on the {place.system} mount {place.mount}",
             f"mount it on {host}, and add it to /etc/fstab",
         )
     elif found.state == "locked" or (place.writable and _is_readonly(place, found)):
         gives = command("install -d -o {} {}", user, path)
         if place.kind == "repo":  # other hosts write there, too
-            remedy = f"mount it for writing, and give {user} the same uid as on the other hosts"
+            remedy = f"mount it read-write, and give {user} the same UID as on the other hosts"
         else:
             remedy = advise("create the user {} on {} if it is missing, and run `{}`", user, host, gives)
         yield blocks(host, f"the user {user} cannot write to {path}", used, remedy)
     elif place.kind == "data" and found.filled:
-        yield blocks(host, f"the data folder {path} is not empty", used, "see whose data these are, and move them away")
+        yield blocks(
+            host, f"the data directory {path} is not empty", used, "find out whose data this is, and move it elsewhere"
+        )
     elif place.kind == "data" and place.mount != "/" and found.mount == "/":
         yield warns(
             host,
-            f"the data folder {path} will be on the system disk of {host}",
+            f"the data directory {path} will be on the system disk of {host}",
             f"{node} has it on the mount {place.mount}",
             f"if {host} has a disk for it, mount that first",
         )

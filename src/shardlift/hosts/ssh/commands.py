@@ -44,7 +44,7 @@ _FORBIDDEN = re.compile(
     re.MULTILINE,
 )
 _NEEDS_TERMINAL = re.compile(r"^sudo: sorry, you must have a tty", re.MULTILINE)
-_SUDOERS = advise("run `shardlift host sudoers`, and install the line that it prints on every host")
+_SUDOERS = advise("run `shardlift host sudoers`, and install the printed line on every host")
 
 
 class SshHosts:
@@ -103,7 +103,7 @@ class _SudoPassword:
                 if done.code:
                     self._refusal = DriverError(
                         f"sudo on {host.name} does not accept the password that Shardlift has",
-                        remedy=advise("correct it, or do without: {}", _SUDOERS),
+                        remedy=advise("correct it, or use sudo without a password: {}", _SUDOERS),
                     )
                     raise self._refusal
                 self._accepted.add(host.name)
@@ -157,12 +157,12 @@ class SshHost:
         answer = None if password is None else (_PROMPT, password)
         done = await self._execute((*_SUDO, *options, *arguments), stdin, answer)
         if done.stderr.startswith("env:"):  # it did not find sudo
-            raise DriverError(f"{self.name} has no sudo", remedy="install sudo there, or log in as root")
+            raise DriverError(f"{self.name} has no sudo", remedy="install sudo on the host, or log in as root")
         if done.code == 1 and _NEEDS_TERMINAL.search(done.stderr):
             line = command("Defaults:{} !requiretty", await self._connections.user(self.name))
             raise DriverError(
                 f"sudo on {self.name} requires a terminal (requiretty), and Shardlift has none",
-                remedy=advise("run `visudo -f /etc/sudoers.d/shardlift-tty` there, and add `{}`", line),
+                remedy=advise("run `visudo -f /etc/sudoers.d/shardlift-tty` on the host, and add `{}`", line),
             )
         if done.code == 1 and (said := _FORBIDDEN.search(done.stderr)):
             raise DriverError(f"sudo on {self.name} refuses a command: {said[0]}", remedy=_SUDOERS)
@@ -186,7 +186,7 @@ class SshHost:
     ) -> Completed:
         """Do the work within the time limit, and log its end."""
         begun_s = time.monotonic()
-        code, output = None, "Shardlift gave up the command"
+        code, output = None, "Shardlift abandoned the command"
         shown = shlex.join(argv)[:_SHOWN]
         try:
             try:
@@ -194,8 +194,8 @@ class SshHost:
                     done = await work
             except TimeoutError:
                 raise HostUnreachableError(
-                    f"`{shown}` did not end on {self.name} within {timeout_s:g} s, and may still run there",
-                    remedy=f"find out on {self.name} why it takes so long, then retry",
+                    f"`{shown}` timed out on {self.name} after {timeout_s:g} s, and may still be running",
+                    remedy=f"find out why it is slow on {self.name}, then try again",
                 ) from None
             code, output = done.code, _end_of_output(done)
         except ShardliftError as error:

@@ -55,14 +55,15 @@ class RemoteHosts(Units, Machines):
         installed = await self.agent(model).installed(unit)
         if installed.package != release.engine:
             raise DriverError(
-                f"the engine of {node.name} comes from the package {installed.package}, and Shardlift brings only the "
-                f"package {release.engine} to another host",
-                remedy="prepare the host yourself, and use --by-hand",
+                f"the engine on {node.name} is installed from the package {installed.package}, and Shardlift can "
+                f"only install the package {release.engine} on another host",
+                remedy="prepare the host manually, and use --by-hand",
             )
         if installed.kind == "archive":
             raise DriverError(
-                f"the engine of {node.name} comes from an archive, and Shardlift brings only packages to another host",
-                remedy="prepare the host yourself, and use --by-hand",
+                f"the engine on {node.name} is installed from an archive, and Shardlift can only install packages on "
+                "another host",
+                remedy="prepare the host manually, and use --by-hand",
             )
         (folder, *_) = await self.agent(model).data_folders(unit)
         found = await self.agent_of(host).survey(model.address, folder)  # once: people wait for the answer
@@ -97,7 +98,7 @@ class RemoteHosts(Units, Machines):
         before = await self._files(alive)
 
         async def foresee(name: str) -> tuple[Move, tuple[Finding, ...]]:
-            with doing(name, f"is compared with {hosts[name].name}"):
+            with doing(name, f"comparing it with {hosts[name].name}"):
                 move = await self._move(nodes[name], hosts[name], to_zones.get(name))
                 return move, await move.findings(await move.footprint(), _settings(before))
 
@@ -121,9 +122,9 @@ class RemoteHosts(Units, Machines):
 
     async def move_in(self, node: Node, host: NewHost, *, key: str, zone: str | None) -> None:
         move, release = await self._move(node, host, zone), self.release(node)
-        with doing(node.name, f"installs {release.version} on {host.name}"):
+        with doing(node.name, f"installing {release.version} on {host.name}"):
             await move.settle(key)
-        with doing(node.name, f"starts a copy of {node.name} on {host.name}"):
+        with doing(node.name, f"starting a copy of {node.name} on {host.name}"):
             rehearsal = await self.agent(at(node, host.address)).rehearse(
                 self.unit(node), str(release.engine), str(release.version), {}, metadata=False
             )
@@ -133,12 +134,12 @@ class RemoteHosts(Units, Machines):
         if blocking := [one for one in found if one.severity is Severity.BLOCK]:  # they say more than the engine
             raise DriverError(
                 f"{node.name} cannot move to {host.name}: {'; '.join(f'{x.reason} ({x.evidence})' for x in blocking)}",
-                remedy=advise("{}; then retry", join_remedies("; ", (one.remedy for one in blocking))),
+                remedy=advise("{}; then try again", join_remedies("; ", (one.remedy for one in blocking))),
             )
         if rehearsal.starts is False:
             raise DriverError(
-                f"a copy of {node.name} does not start on {host.name}: {rehearsal.cause}",
-                remedy=f"remove the cause on {host.name}, then retry",
+                f"a copy of {node.name} failed to start on {host.name}: {rehearsal.cause}",
+                remedy=f"fix the cause on {host.name}, then try again",
             )
 
     async def follow_move(self, node: Node, host: NewHost, *, key: str) -> tuple[str, ...]:
@@ -152,7 +153,7 @@ class RemoteHosts(Units, Machines):
             try:
                 await self._rewrite([node], key, lambda files: self._forced(files, forced, to_zones))
             except DriverError as error:
-                return f"the file of {node.name} may still have the old {forced.setting}: {error.message}"
+                return f"the configuration of {node.name} may still have the old {forced.setting}: {error.message}"
             return ""
 
         return tuple(filter(None, await on_each(self._nodes, write)))
@@ -191,10 +192,10 @@ class RemoteHosts(Units, Machines):
 
     async def reboot_problem(self, nodes: Collection[Node]) -> str | None:
         if self._access is not None and self._access.ssh is not None and self._access.ssh.machine:
-            return "Shardlift itself runs on this machine"
+            return "Shardlift itself is running on this machine"
         for node in nodes:
             if others := await self.agent(node).neighbours(self.unit(node)):
-                return f"other engines run on the host of {node.name}: {', '.join(others)}"
+                return f"other engines are running on the host of {node.name}: {', '.join(others)}"
         return None
 
     async def reboot(self, node: Node, *, key: str, timeout_s: float) -> None:
@@ -205,8 +206,8 @@ class RemoteHosts(Units, Machines):
                     return
             await asyncio.sleep(_PAUSE_S)
         raise DriverError(
-            f"the host of {node.name} has not come back within {timeout_s:.0f} s after its reboot",
-            remedy="see its console, and bring it back; then retry",
+            f"the host of {node.name} did not come back within {timeout_s:.0f} s of its reboot",
+            remedy="check its console, and start it; then try again",
         )
 
     def _others(self, node: Node) -> tuple[Node, ...]:
@@ -216,12 +217,12 @@ class RemoteHosts(Units, Machines):
 def _unfit(found: SpareSeen, package: str, version: str) -> tuple[str, str] | None:
     """Return why no node can move to the host, and the remedy."""
     if found.engines:
-        return f"an engine runs there already ({', '.join(found.engines)})", "choose a host without one"
+        return f"an engine is already running there ({', '.join(found.engines)})", "choose a host without one"
     if not found.address:
-        return "it has no way to the other nodes", "install iproute2 there, and check its network"
+        return "it has no route to the other nodes", "install iproute2 on it, and check its network"
     others = [f"{name} {number}" for name, number in found.packages if (name, number) != (package, version)]
     if others:
-        return f"it has {', '.join(others)}, and the node runs {package} {version}", "remove that package there"
+        return f"it has {', '.join(others)}, and the node runs {package} {version}", "remove that package from it"
     return None
 
 

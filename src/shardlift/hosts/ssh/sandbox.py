@@ -56,8 +56,8 @@ class UnitSandbox(Sandbox):
         ended = Answer(await self._agent.relay("sandbox-start", *words, stdin=archive_of(files), timeout_s=_STARTED_S))
         if ended.text("starts") not in {"yes", "no"}:
             raise DriverError(
-                f"{self._agent.host.name}: the sandbox does not start with {release}: {ended.text('cause')}",
-                remedy="try again when the host is less busy, or choose another one with --on",
+                f"{self._agent.host.name}: the sandbox failed to start with {release}: {ended.text('cause')}",
+                remedy="try again when the host is less busy, or choose a different one with --on",
             )
         return None if ended.text("starts") == "yes" else ended.text("cause")
 

@@ -46,13 +46,13 @@ def script_of(file: str) -> bytes:
     except ValueError as error:
         text, cause = "", str(error)
     else:
-        cause = "it is empty" if not text.strip() else "it is a program, and no text" if "\0" in text else ""
+        cause = "it is empty" if not text.strip() else "it is a binary file" if "\0" in text else ""
     if cause:
         raise UsageError(
             f"{file} is not a script that hosts can run: {cause}",
             field="script",
             value=file,
-            remedy="name a text file, whose first line can name its interpreter, such as #!/bin/bash",
+            remedy="specify a text file; its first line can name an interpreter, such as #!/bin/bash",
         )
     return text.encode()
 
@@ -83,8 +83,8 @@ async def run_script(
         if state == "gone":
             await forget_script(agent, key)
             raise DriverError(
-                f"something has ended the script on {name}, perhaps a reboot{said(output)}",
-                remedy="see what it has done there, then retry: Shardlift runs it again",
+                f"the script on {name} was terminated, possibly by a reboot{said(output)}",
+                remedy="check what it has changed on the host, then try again: Shardlift runs it again",
             )
         code, took_s = map(int, state.split())
         if code:
@@ -104,7 +104,8 @@ async def _shell(agent: NodeAgent, program: str, *words: str, stdin: bytes = b""
 def _checked(ended: Completed, name: str) -> str:
     if ended.code:
         raise DriverError(
-            f"the script cannot run on {name}: {one_line(ended.stderr)[-300:] or f'the shell ended with {ended.code}'}",
-            remedy="give the user that logs in a home folder with free space, then retry",
+            f"the script cannot run on {name}: "
+            f"{one_line(ended.stderr)[-300:] or f'the shell exited with code {ended.code}'}",
+            remedy="give the SSH user a home directory with free space, then try again",
         )
     return ended.stdout.decode("utf-8", "replace")

@@ -98,8 +98,8 @@ class Connections:
             if connection.is_closed():
                 raise _lost(to, error.reason) from None
             raise HostUnreachableError(
-                f"{to.host} did not start another command: {error.reason}",
-                remedy=f"look for commands that hang on {to.host}, and for MaxSessions below 10 in its sshd_config",
+                f"{to.host} refused to start another command: {error.reason}",
+                remedy=f"check for hanging commands on {to.host}, and for MaxSessions below 10 in its sshd_config",
             ) from None
         except (asyncssh.Error, OSError) as error:
             raise _lost(to, str(error)) from None
@@ -108,7 +108,7 @@ class Connections:
         code = channel.get_returncode()
         # Some servers send no end of the output. Then the output is whole only if the connection outlives the command.
         if code is None or (connection.is_closed() and not exchange.at_end):
-            raise _lost(to, str(exchange.loss or "it did not report the end"))
+            raise _lost(to, str(exchange.loss or "it did not report an exit status"))
         return exchange.completed(to, code)
 
     async def attach(self, host: str, command: str, channel: socket.socket) -> None:
@@ -172,13 +172,13 @@ class Connections:
         except asyncssh.Error as error:
             raise _unreachable(to, error.reason, at) from None
         except TimeoutError:
-            raise _unreachable(to, f"it did not answer within {_CONNECT_S:g} s", at) from None
+            raise _unreachable(to, f"it did not respond within {_CONNECT_S:g} s", at) from None
         except (OSError, ValueError) as error:
             if isinstance(error, OSError) and error.filename is None:
                 raise _unreachable(to, _reason(error), at) from None
             raise DriverError(
                 f"Shardlift cannot use the SSH configuration for {to.host}: {str(error).replace(folder, '')}",
-                remedy="correct the file that SHARDLIFT_SSH_CONFIG names, by default ~/.ssh/config, then retry",
+                remedy="correct the file in SHARDLIFT_SSH_CONFIG (by default, ~/.ssh/config), then try again",
             ) from None
 
     async def _setup(self, to: Destination, folder: Path) -> _Setup:
@@ -287,8 +287,8 @@ class _Exchange(asyncssh.SSHClientSession[bytes]):
         printed = self._stdout_bytes - len(greeting) - len(begun)
         if printed > _STDOUT_MAX or self._stdout_bytes > len(self._stdout):
             raise DriverError(
-                f"a command on {to.host} printed {printed} bytes, and Shardlift reads at most {_STDOUT_MAX}",
-                remedy="find out what is so large there, then retry",
+                f"a command on {to.host} printed {printed} bytes, and the limit is {_STDOUT_MAX}",
+                remedy="find out why the output is so large, then try again",
             )
         stderr = self._stderr.replace(self._question, b"") if self._question else self._stderr
         return Completed(code if code >= 0 else 128 - code, output, stderr.decode(errors="replace"))
@@ -365,7 +365,7 @@ class _Setup:
         if key is None:  # revoked, or a certificate that is not valid
             return DriverError(
                 f"Shardlift does not trust the host key of {host}: {reason}",
-                remedy=advise("find out why with `{}`, then retry", by_hand),
+                remedy=advise("find out why with `{}`, then try again", by_hand),
             )
         shown = f"{key.algorithm.decode()} {key.get_fingerprint()}"
         if os.devnull in str(self.found.config.get("UserKnownHostsFile")):  # then ssh records no key
@@ -382,18 +382,20 @@ class _Setup:
         for file in self.known_files:
             if _known_hosts((file,)).match(name, "", None)[0]:
                 return DriverError(
-                    f"the host key of {host} has changed: it is now {shown}, and {file} has another one. Perhaps "
-                    f"another machine answers in its place",
+                    f"the host key of {host} has changed: it is now {shown}, and {file} has a different one. Another "
+                    "machine may be responding in its place",
                     remedy=advise(
-                        "find out why. If someone installed the host again, run `{}`. Then {}",
+                        "find out why. If the host was reinstalled, run `{}`. Then {}",
                         command("ssh-keygen -R {} -f {}", name, file),
                         compare,
                     ),
                 )
-        return DriverError(f"the host key of {host} is not known: {shown}", remedy=compare)
+        return DriverError(f"the host key of {host} is unknown: {shown}", remedy=compare)
 
     def _refused_login(self) -> DriverError:
-        remedy = advise("make `{}` work without a question for Shardlift's user, then retry", self._by_hand())
+        remedy = advise(
+            "make sure that `{}` works without a prompt for Shardlift's user, then try again", self._by_hand()
+        )
         keys = self.options.get("client_keys") or map(str, _expanded("~/.ssh").glob("id_*"))
         for key in filter(_has_passphrase, keys):
             remedy = advise(
@@ -404,7 +406,7 @@ class _Setup:
                 remedy,
             )
             break
-        return DriverError(f"{self.to.host} refuses the SSH login of {self.found.username}", remedy=remedy)
+        return DriverError(f"{self.to.host} rejected the SSH login of {self.found.username}", remedy=remedy)
 
     def _by_hand(self) -> str:
         """Return the command that a person would run."""
@@ -431,7 +433,7 @@ def _jump_of(to: Destination, spec: object) -> Destination | None:
             raise ValueError(f"ProxyJump {spec!r} is not [user@]host[:port]")
         jump = Destination(found["host"], found["user"], int(found["port"]) if found["port"] else None, jump)
     if jump == to:
-        raise ValueError(f"the ProxyJump of {to.host} leads back to it")
+        raise ValueError(f"the ProxyJump of {to.host} forms a loop")
     return jump
 
 
@@ -474,12 +476,12 @@ def _reason(error: OSError) -> str:
 def _lost(to: Destination, why: str) -> HostUnreachableError:
     return HostUnreachableError(
         f"Shardlift lost the connection to {to.host} during a command: {why}",
-        remedy=f"check whether {to.host} runs, then retry",
+        remedy=f"check that {to.host} is up, then try again",
     )
 
 
 def _unreachable(to: Destination, why: str, at: str = "") -> HostUnreachableError:
     return HostUnreachableError(
         f"Shardlift cannot reach {to.host} over SSH{at}: {why}",
-        remedy=f"check that {to.host} runs and that a firewall lets SSH through, then retry",
+        remedy=f"check that {to.host} is up and that no firewall blocks SSH, then try again",
     )

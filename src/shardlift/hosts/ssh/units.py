@@ -74,7 +74,7 @@ class Units(AgentKeeper, Revertible):
         turns = defaultdict[str, asyncio.Lock](asyncio.Lock)
 
         async def on(node: Node) -> HostReport:
-            with doing(node.name, "reads its installation and its package sources"):
+            with doing(node.name, "reading its installation and package repositories"):
                 seen = await self.agent_of(node.address).inspect(self.unit(node))
             report = replace(seen, sendable=self._images.extras.all(str(self.release(node).engine)))
             if rehearse is None or report.installed.version == str(rehearse.version):
@@ -82,12 +82,14 @@ class Units(AgentKeeper, Revertible):
             if report.installed.package != rehearse.engine:  # it would fetch the wrong package; the check blocks
                 return report
             async with turns[node.address]:
-                with doing(node.name, f"rehearses the start with {rehearse.reference}") as activity:
+                with doing(node.name, f"rehearsing the start with {rehearse.reference}") as activity:
                     rehearsal = await self._rehearse(node, report, rehearse)
                     if rehearsal.earlier:
-                        activity.what = f"has rehearsed {rehearse.reference} before, and nothing has changed"
+                        activity.what = (
+                            f"reusing the earlier rehearsal of {rehearse.reference}, because nothing has changed"
+                        )
                     elif rehearsal.start_s is not None:
-                        activity.what += f" (the copy was up after {rehearsal.start_s:.0f} s)"
+                        activity.what += f" (the copy started in {rehearsal.start_s:.0f} s)"
             return replace(report, rehearsal=rehearsal)
 
         return {node.name: report for node, report in zip(nodes, await on_each(nodes, on), strict=True)}
@@ -96,7 +98,7 @@ class Units(AgentKeeper, Revertible):
         async def on(node: Node) -> HostReport:
             agent = self.agent_of(node.address)  # it asks once, because the host may be dead
             try:
-                with doing(node.name, "reads what its next start needs"):
+                with doing(node.name, "checking the requirements for its next start"):
                     report = await agent.startable(self.unit(node))
                     own = await agent.read(self.unit(node), *self.settings_files(node)) if report.certificates else None
             except DriverError as error:
@@ -121,7 +123,9 @@ class Units(AgentKeeper, Revertible):
         files = {name: change.content for name, change in changes.items()}
         ended = await rehearsed(self.agent(node), self.unit(node), report.installed.version, image, files)
         links = (
-            f"{name} is a symbolic link, and a changed copy replaces it" for name in report.linked if name in files
+            f"{name} is a symbolic link, and will be replaced by an edited copy"
+            for name in report.linked
+            if name in files
         )
         return replace(
             ended,
@@ -183,7 +187,7 @@ class Units(AgentKeeper, Revertible):
 
     async def _bring(self, image: Image, node: Node) -> None:
         package, version, unit = str(image.engine), str(image.version), self.unit(node)
-        with doing(node.name, f"gets {image.reference}"):
+        with doing(node.name, f"downloading {image.reference}"):
             kind = self._kinds[node.name] = (await self.agent(node).installed(unit)).kind
             there = await self.agent(node).staged(package, version)
             names = {name for of, name in self._images.extras.all(package) if of == version} - there - _RELEASES
@@ -250,8 +254,8 @@ class Units(AgentKeeper, Revertible):
             prepares = look.state is UnitState.STARTING and look.result == "success"
             if look.state is UnitState.FAILED or now_s() > begun_s + (_PREPARED_S if prepares else _BEGUN_S):
                 raise DriverError(
-                    f"{unit} does not start on {node.name}: systemd reports {look.state}, {look.result}",
-                    remedy=advise("run `journalctl -u {}` there, remove the cause, then retry", unit),
+                    f"{unit} failed to start on {node.name}: systemd reports {look.state}, {look.result}",
+                    remedy=advise("run `journalctl -u {}` on the host, fix the cause, then try again", unit),
                 )
             await asyncio.sleep(LOOK_S)
 
@@ -309,7 +313,7 @@ class Units(AgentKeeper, Revertible):
             if seen.state is not JobState.RUNNING or now_s() > until_s:
                 raise DriverError(
                     f"{package}:{version} is not installed on {node.name}: {seen.failure or seen.state}",
-                    remedy=seen.remedy or "retry: Shardlift repeats the installation, and repairs the package",
+                    remedy=seen.remedy or "try again: Shardlift repeats the installation, and repairs the package",
                 )
             await asyncio.sleep(LOOK_S)
 
@@ -374,7 +378,7 @@ class Units(AgentKeeper, Revertible):
         except DriverError as error:
             raise CannotRevertError(error.message, remedy=error.remedy) from None
         if not await self.agent(node).revert(key, self.unit(node)):
-            raise CannotRevertError("it did not start before either")
+            raise CannotRevertError("it also failed to start before")
         await self.stop(node, timeout_s=_REVERT_STOP_S)
         await self._install(node, package, version, key)
         await self.start(node)
@@ -396,7 +400,7 @@ class Units(AgentKeeper, Revertible):
     async def rehearse_rollback(self, node: Node, *, key: str) -> Rehearsal:
         async with self._turns[node.address]:
             try:
-                with doing(node.name, "rehearses the rollback"):
+                with doing(node.name, "rehearsing the rollback"):
                     return await rehearse_saved_release(self.agent(node), self.unit(node), rollback_key(key, node))
             finally:
                 with suppress(DriverError):
@@ -406,9 +410,10 @@ class Units(AgentKeeper, Revertible):
         for kind, package, version in answer.rows("lacks"):
             if self._images.extras.find(f"{package}:{version}", kind) is None:
                 raise DriverError(
-                    f"no package source of this host has {package} {version}, which it runs now",
+                    f"no package repository of this host provides its current version, {package} {version}",
                     remedy=advise(
-                        "add the source of that version, or give Shardlift its {}: `shardlift image add FILE`", kind
+                        "add a repository with that version, or add its {} to Shardlift: `shardlift image add FILE`",
+                        kind,
                     ),
                 )
 
@@ -418,7 +423,7 @@ class Units(AgentKeeper, Revertible):
             for kind, package, version in (await self._kept("keep", key, node, "release")).rows("lacks"):
                 await self.stage(node, kind, package, version)
                 if (await self._kept("keep", key, node, "release")).rows("lacks"):
-                    raise DriverError(f"{package}:{version} is gone from {node.name} again", remedy="retry")
+                    raise DriverError(f"{package}:{version} has disappeared from {node.name}", remedy="retry")
 
     async def return_to_kept(self, node: Node, *, key: str, attempt: str) -> None:
         async with self._turns[node.address]:

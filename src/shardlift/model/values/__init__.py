@@ -7,6 +7,7 @@ It needs no more steps than the length of the text explains: any key can send 1 
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 from enum import StrEnum
 from typing import Self
 
@@ -39,8 +40,8 @@ def short(value: object) -> str:
     text = tidy(value)
     if len(text) > _SHORT_MAX:
         raise WrongValueError(
-            f"{text[:_SHOWN] + '...'!r} has {len(text)} characters, and such a value has at most {_SHORT_MAX}",
-            "give only the value",
+            f"{text[:_SHOWN] + '...'!r} has {len(text)} characters, and the limit is {_SHORT_MAX}",
+            "specify only the value",
         )
     return text
 
@@ -48,6 +49,12 @@ def short(value: object) -> str:
 def spelled(word: object) -> str:
     """Return a word in one spelling, so that `In_Place`, `in-place` and `in_place` are the same choice."""
     return tidy(word).lower().replace("_", "-")
+
+
+def match_keyword(word: object, keywords: Iterable[str]) -> str:
+    """Return the keyword that the word spells, also without its separators: `inplace`. Otherwise return `spelled`."""
+    typed = spelled(word)
+    return next((one for one in keywords if spelled(one).replace("-", "") == re.sub("[- ]", "", typed)), typed)
 
 
 def dashed(value: object) -> str:
@@ -60,7 +67,7 @@ class Choice(StrEnum):
 
     @classmethod
     def _missing_(cls, value: object) -> Self | None:
-        return next((one for one in cls if spelled(one) == spelled(value)), None)
+        return found if isinstance(found := match_keyword(value, cls), cls) else None
 
 
 def listed(value: object) -> tuple[str, ...]:

@@ -45,7 +45,7 @@ def web_url(text: str) -> str:
     shown, example = ("this URL", "https://node-1:9200") if "@" in url else (repr(url), f"https://{url}")
     if url and "://" not in url:
         raise WrongValueError(
-            f"{shown} does not begin with https:// or http://",
+            f"{shown} does not start with https:// or http://",
             f"write it as {example} or {example.replace('https', 'http', 1)}",
         )
     scheme, _, rest = url.partition("://")

@@ -35,7 +35,9 @@ def days(text: str) -> frozenset[int]:
     taken, *left_out = _EXCEPT.split(_WEEKDAYS.sub("weekdays", dashed(text).lower()), maxsplit=1)
     found = _named(taken).difference(*map(_named, left_out))
     if not found:
-        raise WrongValueError(f"{text.strip()!r} leaves no day", "write days as mon-fri, sat,sun, weekdays or weekend")
+        raise WrongValueError(
+            f"{text.strip()!r} excludes every day", "write days as mon-fri, sat,sun, weekdays or weekend"
+        )
     return found
 
 
@@ -63,7 +65,7 @@ def _range(part: str) -> frozenset[int]:
     if named[2:] and found != {*named}:  # `fri-sat-sun` has only one meaning
         words = [DAYS[day][:3] for day in named]
         raise WrongValueError(
-            f"{part!r} can be a list of days or a range", f"write {','.join(words)} or {words[0]}-{words[-1]}"
+            f"{part!r} could mean a list of days or a range", f"write {','.join(words)} or {words[0]}-{words[-1]}"
         )
     return found
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from shardlift.model.values import WrongValueError, short, spelled
+from shardlift.model.values import WrongValueError, match_keyword, short, spelled
 from shardlift.model.values.numbers import duration, number, percent
 
 LIMITS = ("search_latency_ms", "write_latency_ms", "rejections", "heap_percent", "disk_percent")
@@ -18,7 +18,7 @@ _NAMED = re.compile(r"(?:^|[ ,;])([a-z][\w-]{0,40}) ?(?:<=|==|[=:\u2264])", re.I
 
 def gate_name(typed: str) -> str:
     """Return the name of a gate in any spelling, also without its unit. An unknown one stays as it is."""
-    return _BY_SPELLING.get(spelled(typed), typed)
+    return _BY_SPELLING.get(match_keyword(typed, _BY_SPELLING), typed)
 
 
 def gate_pairs(text: str) -> list[tuple[str, str]]:

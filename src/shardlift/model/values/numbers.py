@@ -59,7 +59,7 @@ def number(value: object) -> float:
     text = " ".join(short(value).split())
     if _TWO_MEANINGS.fullmatch(text):
         raise WrongValueError(
-            f"{text} can mean {text.replace(',', '')} or {text.replace(',', '.')}", "write it without a comma"
+            f"{text} could mean {text.replace(',', '')} or {text.replace(',', '.')}", "write it without a comma"
         )
     grouped = _GROUPED.fullmatch(text)
     if grouped and (grouped[2] != "." or grouped[3] or text.count(".") > 1):  # 1.500 is one and a half
@@ -82,7 +82,7 @@ def percent(value: object) -> float:
     found = number(digits)
     if digits == text and 1 <= found * 100 < 100:  # noqa: PLR2004  (a share, as the engines' settings take it)
         raise WrongValueError(
-            f"{text} is less than one percent: do you mean {found * 100:g}?", f"write {found * 100:g}, or {text}%"
+            f"{text} is less than one percent: did you mean {found * 100:g}?", f"write {found * 100:g}, or {text}%"
         )
     if not 0 <= found <= 100:  # noqa: PLR2004  (that is what a percentage is)
         raise WrongValueError(f"{tidy(value)} is not a percentage", "write a number from 0 to 100, such as 85%")
@@ -120,7 +120,7 @@ def duration(value: object, unit: str = "s") -> float:
         raise _two(value, f"{bare[1]}h{bare[2]}m", f"{bare[1]}h{bare[2]}s")
     found = _sum(text, _SECONDS, unit)
     if found is None:
-        raise WrongValueError(f"{tidy(value)!r} is not a time span", "write it as 90s, 15m, 1h30m or 2 days")
+        raise WrongValueError(f"{tidy(value)!r} is not a duration", "write it as 90s, 15m, 1h30m or 2 days")
     return found
 
 
@@ -142,7 +142,7 @@ def whole_days(value: object) -> int:
 
 
 def _two(value: object, one: str, other: str) -> WrongValueError:
-    return WrongValueError(f"{tidy(value)!r} can mean {one} or {other}", "write the one that you mean")
+    return WrongValueError(f"{tidy(value)!r} could mean {one} or {other}", "specify which one you mean")
 
 
 def _words(value: object) -> str:

@@ -37,7 +37,7 @@ class Renaming:
             return cls()
         if len(text) > _LENGTH_MAX or not _is_text(text.replace("*", "")):
             raise WrongValueError(
-                "this is no name of an index", "use lowercase letters, digits, - and _, and * for the old name"
+                "this is not a valid index name", "use lowercase letters, digits, - and _, and * for the old name"
             )
         return cls("", _GROUPS[0], "", text.replace("*", "$1"), at_start=True, at_end=True)
 
@@ -51,8 +51,8 @@ class Renaming:
         texts = before, after, replacement.replace("$1", "") if group else replacement
         if not (inner and replacement and len(inner + replacement) <= 2 * _LENGTH_MAX and all(map(_is_text, texts))):
             raise WrongValueError(
-                "Shardlift cannot foresee these names, so it could overwrite an index",
-                "give both a text with at most one (.+), such as logs-(.+), and a replacement such as old-$1",
+                "Shardlift cannot predict the resulting names, so it could overwrite an index",
+                "specify a pattern with at most one (.+), such as logs-(.+), and a replacement such as old-$1",
             )
         at_start = pattern.startswith("^") or not before  # else Java would match (.*) once more, at the end
         return cls(before, group, after, replacement, at_start, pattern.endswith("$"))

@@ -79,7 +79,7 @@ def hours(text: str) -> tuple[Hours, ...]:
 
 def _hours(text: str) -> tuple[Hours, ...]:
     if _DATE.search(text):
-        raise WrongValueError(f"{text!r} names a date, and a window returns every week", f"write it as {_EXAMPLE}")
+        raise WrongValueError(f"{text!r} contains a date, but a window repeats every week", f"write it as {_EXAMPLE}")
     plain = dashed(_from_cron(" ".join(text.split())).replace(_EVERY_DATE, ""))
     for pattern, instead in _REWRITTEN:
         plain = pattern.sub(instead, plain)
@@ -87,7 +87,7 @@ def _hours(text: str) -> tuple[Hours, ...]:
     if found is None:
         only_days = plain and not re.search(r"\d", plain) and all(map(is_of_days, plain.split()))
         raise WrongValueError(
-            f"{text!r} does not say from when until when",
+            f"{text!r} has no start and end time",
             f'write "{plain} all day", or "{plain} 01:00-05:00"' if only_days else f"write it as {_EXAMPLE}",
         )
     before, after = plain[: found.start()], plain[found.end() :].strip(" (),.").split()
@@ -105,7 +105,7 @@ def _hours(text: str) -> tuple[Hours, ...]:
     if of_night and on != EVERY_DAY and end != DAY_MIN:
         first, second = (Hours(_later(on, ahead), begin, end, zone) for ahead in (0, 1))
         raise WrongValueError(
-            f"{text!r} can be the night before that day or the night after it",
+            f"{text!r} could mean the night before or after that day",
             f'write "{first}" or "{second}"',
         )
     return (Hours(on, begin % DAY_MIN, end, zone),)
@@ -119,9 +119,7 @@ def _from_cron(text: str) -> str:
     minute, hour, *dates, weekdays, zone = found.groups()
     span = _CRON_HOURS.fullmatch("0-23" if hour == "*" else hour)
     if minute not in {"*", "0-59"} or span is None or {*dates} - {"*"} or "/" in weekdays:
-        raise WrongValueError(
-            f"{text!r} is a line of cron, which names moments and not from when until when", f"write it as {_EXAMPLE}"
-        )
+        raise WrongValueError(f"{text!r} is a cron expression, which has no end time", f"write it as {_EXAMPLE}")
     named = re.sub(r"\b[0-7]\b", lambda day: DAYS[int(day[0]) - 1], re.sub(r"\b0-7\b", "*", weekdays))
     return f"{named} {int(span[1]):02}:00-{int(span[2] or span[1]) + 1:02}:00 {zone or ''}"
 
@@ -129,14 +127,14 @@ def _from_cron(text: str) -> str:
 def _zone(of_begin: str | None, of_end: str) -> str:
     names = sorted({zone_name(name) for name in (of_begin, of_end) if name})
     if names[1:]:
-        raise WrongValueError(f"it names two time zones, {' and '.join(names)}", "name one, at the end")
+        raise WrongValueError(f"it contains two time zones, {' and '.join(names)}", "specify one, at the end")
     return names[0] if names else ""
 
 
 def _span_min(text: str) -> int:
     minutes = duration(text, "m")
     if not 0 < minutes <= _WEEK_MIN or minutes != int(minutes):
-        raise WrongValueError(f"a window cannot last {text.strip()}", "give whole minutes, and at most a week")
+        raise WrongValueError(f"a window cannot last {text.strip()}", "specify whole minutes, up to a week")
     return int(minutes)
 
 
@@ -144,14 +142,14 @@ def _until_day(text: str, typed: Hours, last: frozenset[int]) -> tuple[Hours, ..
     on, begin, end, zone = typed.days, typed.begin_min, typed.end_min, typed.zone
     if len(on) != 1 or len(last) != 1:
         raise WrongValueError(
-            f"{text!r} names a day for its end, but not one day for its begin and one for its end",
-            'write "fri 22:00 - mon 06:00", or only the days on which it begins: "mon-fri 22:00-04:00"',
+            f"{text!r} has an end day, so it needs exactly one start day and one end day",
+            'write "fri 22:00 - mon 06:00", or only the start days: "mon-fri 22:00-04:00"',
         )
     length_min = ((min(last) - min(on)) * DAY_MIN + end - begin) % _WEEK_MIN or _WEEK_MIN
     if on == last and end <= begin:
         raise WrongValueError(
-            f"{text!r} can end on the next day or in the next week",
-            'write "sat 22:00 - sun 04:00", with the day of its end',
+            f"{text!r} could end on the next day or in the next week",
+            'write "sat 22:00 - sun 04:00", with the end day',
         )
     return _lasting(_later(on, begin // DAY_MIN), begin % DAY_MIN, length_min, zone)
 
@@ -192,7 +190,7 @@ def _times(first: str, last: str) -> tuple[int, int]:
         pairs = [(one, other) for one in begin.meanings for other in end.meanings]
         pairs.sort(key=lambda pair: (pair[1] - pair[0]) % DAY_MIN or DAY_MIN)
         typed, both = f"{first}-{last}", [f"{_clock(one)}-{_clock(other)}" for one, other in pairs[:2]]
-    raise WrongValueError(f"{typed} can be in the morning or in the evening", f"write {' or '.join(both)}")
+    raise WrongValueError(f"{typed} could be in the morning or in the evening", f"write {' or '.join(both)}")
 
 
 def _time(text: str, *, midnight: int) -> _Time:
@@ -202,13 +200,13 @@ def _time(text: str, *, midnight: int) -> _Time:
     if word:
         return _Time(midnight if word == "midnight" else DAY_MIN // 2)
     if second not in {None, "00", "59" if midnight else "00"}:
-        raise WrongValueError(f"{text} has seconds, and a window has whole minutes", "write times as 22:00-04:00")
+        raise WrongValueError(f"{text} includes seconds, but a window uses whole minutes", "write times as 22:00-04:00")
     hour_h, rest_min = int(hour), int(minute or 0)
     right = rest_min < _HOUR_MIN and (1 <= hour_h <= _NOON_H or not half)
     if half:
         hour_h = hour_h % _NOON_H + (_NOON_H if half == "p" else 0)
     at = hour_h * _HOUR_MIN + rest_min + (second == "59")  # 23:59:59 is the end of the day
     if not right or at > DAY_MIN:
-        raise WrongValueError(f"{text} is not a time of the day", "write times as 22:00-04:00")
+        raise WrongValueError(f"{text} is not a valid time of day", "write times as 22:00-04:00")
     by_24 = not half and bool(hour.startswith("0") or hour_h > _NOON_H or iso or behind or between in {"h", "u"})
     return _Time(at, by_24 or bool(half), by_24, bool(minute) and len(hour) == len("10") and not half)

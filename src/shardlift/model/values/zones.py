@@ -47,9 +47,9 @@ def zone(name: str) -> tzinfo:
     except (OSError, ValueError, LookupError):  # an unknown name, a folder's name, or one that leads out of the folder
         known = _ABBREVIATIONS.get(word.lower()) or _zones().get(word.lower().replace("-", "_"), ())
     if not known:
-        raise WrongValueError(f"{tidy(name)!r} is no time zone", "write Europe/Berlin or +02:00")
+        raise WrongValueError(f"{tidy(name)!r} is not a time zone", "write Europe/Berlin or +02:00")
     if len({_clocks(zone(one)) for one in known}) > 1:
-        raise WrongValueError(f"{tidy(name)!r} can mean {' or '.join(known)}", "write the one that you mean")
+        raise WrongValueError(f"{tidy(name)!r} could mean {' or '.join(known)}", "specify which one you mean")
     return ZoneInfo(known[-1])
 
 

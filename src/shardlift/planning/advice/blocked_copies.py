@@ -136,9 +136,9 @@ def stuck_findings(
         findings.append(
             (blocks if held else warns)(
                 rule_input.cluster.name,
-                reason=f"{held + kept} more copies cannot move",
-                evidence=f"{held} of them are the last started copy of their shard, {kept} are not",
-                remedy="fix what the other findings say, then try again: the cause is often the same",
+                reason=f"{held + kept} more shard copies cannot be relocated",
+                evidence=f"{held} of them are the last started copy of their shard, and {kept} are not",
+                remedy="fix the other findings, which often have the same cause, then try again",
                 rule=RULE,
             )
         )
@@ -146,9 +146,9 @@ def stuck_findings(
         findings.append(
             warns(
                 rule_input.cluster.name,
-                reason="too many copies cannot move, so Shardlift did not try every node for each",
-                evidence=f"{counted(held + kept, 'copy', 'copies')} besides those in the other findings",
-                remedy="fix what the other findings say, then try again",
+                reason="too many shard copies cannot be relocated, so Shardlift did not check every target node",
+                evidence=f"{counted(held + kept, 'copy', 'copies')} in addition to those in the other findings",
+                remedy="fix the other findings, then try again",
                 rule=RULE,
             )
         )
@@ -160,18 +160,18 @@ def _finding(rule_input: RuleInput, stuck: Stuck, *, of_canary: bool = False) ->
     way = remedy(rule_input, stuck.index, stuck.decider)
     copies = counted(stuck.copies, "copy", "copies")
     if stuck.held:
-        reason = f"{copies} cannot move, and no other copy of their shards is started ({stuck.decider})"
+        reason = f"{copies} cannot be relocated, and their shards have no other started copy ({stuck.decider})"
     elif of_canary:
         reason = (
             f"{counted(stuck.copies, 'replica stays', 'replicas stay')} unassigned until you approve the canary, "
-            f"because no other node has a place ({stuck.decider})"
+            f"because no other node can hold them ({stuck.decider})"
         )
-        without = "use --no-canary" if rule_input.kind is TaskKind.UPGRADING else "leave out --canary"
+        without = "use --no-canary" if rule_input.kind is TaskKind.UPGRADING else "omit --canary"
         way = f"approve it soon, or {without}, or {way}"
     else:
         reason = (
-            f"{copies} cannot move ({stuck.decider}); other copies of their shards are started, so the "
-            "engine can rebuild them when the node is back"
+            f"{copies} cannot be relocated ({stuck.decider}); their shards have other started copies, so the engine "
+            "can rebuild them when the node rejoins"
         )
     return (blocks if stuck.held else warns)(
         f"{stuck.index}[{shards}] on {stuck.node}",
@@ -200,7 +200,7 @@ def refused_findings(rule_input: RuleInput, verdicts: Iterable[MoveVerdict]) -> 
         findings.append(
             (blocks if held else warns)(
                 f"{index}[{', '.join(str(one.move.shard) for one in found[:_SHARDS_MAX])}] on {move.source}",
-                reason=f"the engine would refuse {len(found)} of the planned moves",
+                reason=f"the engine would reject {len(found)} of the planned relocations",
                 evidence=f"to {move.target}: {'; '.join(said) or 'no reason given'}",
                 remedy=remedy(rule_input, index, decider),
                 rule=RULE,
@@ -227,7 +227,7 @@ def stalled_findings(rule_input: RuleInput, source: str, explained: Iterable[Exp
         findings.append(
             blocks(
                 f"{index}[{', '.join(str(one.shard) for one in found[:_SHARDS_MAX])}] on {source}",
-                reason=f"the engine lets {len(found)} shard copies move to no other node",
+                reason=f"the engine cannot relocate {len(found)} shard copies to any other node",
                 evidence="; ".join(sorted(said)[:_SHARDS_MAX]) or "no reason given",
                 remedy=remedy(rule_input, index, decider),
                 rule=RULE,
@@ -240,8 +240,8 @@ def not_asked_finding(rule_input: RuleInput, reason: str) -> Finding:
     """Return the warning that only our model, not the engine, has checked the first moves."""
     return warns(
         rule_input.cluster.name,
-        reason="the engine did not say whether it would accept the first moves",
+        reason="the engine did not report whether it would accept the first relocations",
         evidence=reason,
-        remedy=advise("once {} answers, try again", request("POST _cluster/reroute?dry_run=true")),
+        remedy=advise("wait until {} succeeds, then try again", request("POST _cluster/reroute?dry_run=true")),
         rule=RULE,
     )

@@ -18,8 +18,8 @@ _FILES = {
     EngineKind.ELASTICSEARCH: "https://artifacts.elastic.co/downloads/elasticsearch-plugins/{0}/{0}-{1}.zip",
     EngineKind.OPENSEARCH: "https://artifacts.opensearch.org/releases/plugins/{0}/{1}/{0}-{1}.zip",
 }
-_ZYPPER = ". If the host has zypper, do the same with it: download, stop, install, start"
-_TOGETHER = "All nodes must stop before any starts, the master-eligible ones last"
+_ZYPPER = ". On a host with zypper, use it for the same steps: download, stop, install, start"
+_TOGETHER = "Stop all nodes before you start any, and stop the master-eligible nodes last"
 _BUNDLED = re.compile(r"opensearch-.*|query-insights")  # the package replaces these itself
 # What each major version of OpenSearch wants otherwise in its jvm.options, as a pattern for grep and sed.
 _DIFFERENT = r"opensearch-agent\|arrow.memory\|java.security.manager\|SecuredForkJoin\|-XX:.*CMS\|-XX:.*ConcMark"
@@ -50,9 +50,9 @@ def downtime_instruction(node: NodeSeen | None, image: Image) -> str:
     if node is None or (commands := upgrade_commands(node, image)) is None:
         return advise("{}. {}", instruction(node, image), _TOGETHER)
     download, stop = before_downtime(node, image)
-    source = f"first add {needed} unless the host has it; then " if (needed := new_source(node, image)) else ""
+    source = f"first add {needed} if the host does not have it; then " if (needed := new_source(node, image)) else ""
     return advise(
-        "{}run `{}`, and download on all other hosts, too. Then run `{}`. {}. Then run `{}`{}",
+        "{}run `{}`, and repeat the download on all other hosts. Then run `{}`. {}. Then run `{}`{}",
         source,
         download,
         stop,
@@ -77,55 +77,60 @@ def saved_files(engine: EngineKind, new: Version) -> tuple[str, tuple[str, ...]]
 def instruction(node: NodeSeen | None, image: Image, *, canary: bool = False, stopped: bool = False) -> str:
     """Return what to do on the host, as the rest of a sentence such as `on data-3, ...`. `stopped`: the node is."""
     if canary and (node is None or not has_line(node, image)):
-        return advise("first copy the configuration folder, which a rejection would need; then {}", _what(node, image))
+        return advise(
+            "first back up the configuration directory, which is needed to reject the canary; then {}",
+            _what(node, image),
+        )
     return _what(node, image, canary=canary, stopped=stopped)
 
 
 def _what(node: NodeSeen | None, image: Image, *, canary: bool = False, stopped: bool = False) -> str:
     if node is None:  # nobody knows any more where it came from
         return (
-            f"upgrade the node's own package, archive or container so that it runs {image.reference}, with the same "
-            "configuration and data folder, and start it"
+            f"upgrade the node's package, archive or container to {image.reference}, keep its configuration and data "
+            "directory, and start it"
         )
     if (commands := upgrade_commands(node, image, canary=canary)) is not None:
-        source = f"first add {needed} unless the host has it; then " if (needed := new_source(node, image)) else ""
+        source = (
+            f"first add {needed} if the host does not have it; then " if (needed := new_source(node, image)) else ""
+        )
         return advise("{}run `{}`{}", source, commands, _ZYPPER if node.installed_as == "rpm" else "")
     if other := _of_another_package(node, image):
         return other
     if node.engine is not image.engine:
         return (
-            f"install {image.reference} beside {node.engine}, without starting it, and give it the settings, "
-            f"certificates and plugins of the node. Then stop and disable {node.engine}, give its data folder to "
+            f"install {image.reference} alongside {node.engine} without starting it, and copy the node's settings, "
+            f"certificates and plugins. Then stop and disable {node.engine}, assign its data directory to "
             f"{image.engine}, and start {image.engine}"
         )
     if node.installed_as == "docker":
-        return f"replace the container by one of {image.reference}, with the same settings and volumes"
-    plugins = ", its plugins for the same release," if _unusual(node) else ""
+        return f"replace the container with one that runs {image.reference}, using the same settings and volumes"
+    plugins = " and its matching plugins," if _unusual(node) else ""
     before = "" if stopped else f"download {image.reference}{plugins} and only then stop {image.engine}; "
     what = image.reference if stopped else "all"
-    return f"{before}install {what} with the same configuration and data folder, and start it"
+    return f"{before}install {what} with the same configuration and data directory, and start it"
 
 
 def _of_another_package(node: NodeSeen, image: Image) -> str:
     """Return what to do if the vendor's usual package would be the wrong one for the node, else nothing."""
     if product := product_at(node.home):
         return (
-            f"stop {product.package}, upgrade its package or container to the release of {product.maker} that contains "
-            f"{image.reference}, and start it. Install no package of the engine itself"
+            f"stop {product.package}, upgrade its package or container to the {product.maker} release that contains "
+            f"{image.reference}, and start it. Do not install the engine's own package"
         )
     if node.installed_as not in {"deb", "rpm"} or node.engine is not image.engine:
         return ""
     if not is_packaged(node):
         return (
-            f"upgrade the package that has {named(node.home)} to the release of its maker that contains "
-            f"{image.reference}, and restart the node. That is not the folder of the vendor's package"
+            f"upgrade the package that owns {named(node.home)} to a release that contains {image.reference}, and "
+            "restart the node. That directory does not belong to the engine vendor's package"
         )
     old, new = vendor_package(node, node.version), vendor_package(node, image.version)
     if old == new:
         return ""
     return (
-        f"download {image.reference} as the package {new}, with your plugins, and only then stop {image.engine}; "
-        f"replace the package {old} by it, with the same configuration and data folder, and start it"
+        f"download {image.reference} as the package {new}, along with your plugins, and only then stop "
+        f"{image.engine}; replace the package {old} with it, keep the configuration and data directory, and start it"
     )
 
 
@@ -145,11 +150,13 @@ def restart_instruction(node: NodeSeen | None, policy: Policy) -> str:
         return systemctl("restart")
     parts = [systemctl("stop")]
     if policy.downtime:
-        parts.append("stop all other nodes (all must stop before any starts, the master-eligible ones last)")
+        parts.append("stop all other nodes (stop all before you start any, and the master-eligible nodes last)")
     if policy.script:
         parts.append(f"run {named(policy.script)}")
     parts.append(
-        "reboot the host, and start the node unless it starts by itself" if policy.reboot else systemctl("start")
+        "reboot the host, and start the node if it does not start automatically"
+        if policy.reboot
+        else systemctl("start")
     )
     return join_remedies(", then ", parts)
 
@@ -160,12 +167,11 @@ def replacement_instruction(node: NodeSeen | None, image: Image, plan: NodePlan,
         return f"{set_aside_instruction(data)}. Remove {BOOTSTRAP} from its settings, and start it"
     zone = f", in zone {plan.to_zone}" if plan.to_zone else ""
     product = None if node is None else product_at(node.home)
-    what = (
-        f"the same release of {product.package}" if product else f"the node's package or archive of {image.reference}"
-    )
+    what = f"the same {product.package} release" if product else f"the {image.reference} package or archive"
     return (
-        f"install {what} on {plan.host.name}{zone}, with the name, settings, certificates, keystore and "
-        "plugins of the node, and an empty data folder. Then stop and disable the engine here, and start it there"
+        f"install {what} on {plan.host.name}{zone}, with the node's name, settings, certificates, keystore and "
+        "plugins, and an empty data directory. Then stop and disable the engine on the old host, and start it on the "
+        "new one"
     )
 
 
@@ -174,7 +180,7 @@ def new_source(node: NodeSeen, image: Image) -> str:
     if not is_packaged(node) or (node.engine, node.version.major) == (image.engine, image.version.major):
         return ""
     package = vendor_package(node, image.version) if node.engine is image.engine else image.engine
-    return f"the vendor's package source for {package} {image.version.major}.x"
+    return f"the vendor's package repository for {package} {image.version.major}.x"
 
 
 def _unusual(node: NodeSeen) -> bool:

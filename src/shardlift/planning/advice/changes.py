@@ -66,7 +66,7 @@ def _change(names: Sequence[str], values: Mapping[str, str | int | None]) -> str
 def change_indices(names: Sequence[str], values: Mapping[str, str | int | None]) -> str:
     """Return one request for all these indices, or for as many as fit into one."""
     first, *others = islice(each_change(names, values), 2)
-    return advise("{} (the next check has the request for the other indices)", first) if others else first
+    return advise("{} (run the check again to get the request for the remaining indices)", first) if others else first
 
 
 def keep_replicas(index: IndexSeen, replicas: int) -> str:
@@ -80,8 +80,8 @@ def keep_replicas(index: IndexSeen, replicas: int) -> str:
 def drop_replicas(index: IndexSeen, replicas: int) -> str:
     """Return `keep_replicas` for an index that has more started replicas than that, and what it costs."""
     lost = f"all but {counted(replicas, 'replica')} of each shard" if replicas else "all replicas"
-    when = " while they have no node" if index.expands else ""
-    risk = "" if replicas else ": one broken disk then loses data"
+    when = " while no node can hold them" if index.expands else ""
+    risk = "" if replicas else ": a single disk failure would then lose data"
     return advise("{}, which deletes {}{}{}", keep_replicas(index, replicas), lost, when, risk)
 
 

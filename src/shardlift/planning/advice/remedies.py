@@ -14,7 +14,7 @@ from shardlift.text.printed import request
 _NO_ROOM = frozenset({"data_role", "data_tier", "disk_threshold", "no_node"})
 _INDEX_LIMIT = "index.routing.allocation.total_shards_per_node"
 _CLUSTER_LIMIT = "cluster.routing.allocation.total_shards_per_node"
-_FOR_NOW = "; note the present values, and set them again after the task"
+_FOR_NOW = "; note the current values, and restore them after the task"
 
 
 def remedy(rule_input: RuleInput, name: str, decider: str) -> str:
@@ -23,17 +23,17 @@ def remedy(rule_input: RuleInput, name: str, decider: str) -> str:
     if index is not None and index.searchable_snapshot and decider in _NO_ROOM:
         return _mounted(rule_input, name)
     made = _REMEDIES.get(decider)
-    return made(rule_input, name, index) if made else "add a data node that may hold the copy, then try again"
+    return made(rule_input, name, index) if made else "add a data node that can hold the copy, then try again"
 
 
 def _mounted(rule_input: RuleInput, name: str) -> str:
     """The engine ties a mounted index to its tier, and reads it from the repository again if its node stops."""
-    add = f"add a node of the same roles with room for {name}, which is mounted from a snapshot"
+    add = f"add a node with the same roles and enough space for {name}, which is mounted from a snapshot"
     if rule_input.kind is not TaskKind.REBOOTING:
         return add
     return (
-        f"{add}; or restart the other nodes with --node, and this one yourself: no data is lost, but the cluster is "
-        "red and searches in the index fail until the node is back"
+        f"{add}; or restart the other nodes with --node, and this one manually: no data is lost, but the cluster is "
+        "red and searches on the index fail until the node rejoins"
     )
 
 
@@ -56,7 +56,7 @@ def _filter(rule_input: RuleInput, name: str, index: IndexSeen | None) -> str:
         *([lift_settings(settings, dict.fromkeys(gone, ""))] if gone else []),
         *([change_settings(settings, kept)] if kept else []),
     ]
-    more = "let the allocation filters match more nodes"
+    more = "relax the allocation filters to match more nodes"
     return f"{more}, or {' and '.join(requests)}{_FOR_NOW}" if requests else more
 
 
@@ -103,7 +103,9 @@ def _data_tier(_rule_input: RuleInput, name: str, index: IndexSeen | None) -> st
 
 
 def _awareness(rule_input: RuleInput, _name: str, _index: IndexSeen | None) -> str:
-    return f"add a data node with the same {rule_input.seen.settings.effective(AWARE_OF)} as the node of the copy"
+    return (
+        f"add a data node with the same {rule_input.seen.settings.effective(AWARE_OF)} as the node that holds the copy"
+    )
 
 
 def _same_shard(_rule_input: RuleInput, _name: str, _index: IndexSeen | None) -> str:
@@ -111,13 +113,13 @@ def _same_shard(_rule_input: RuleInput, _name: str, _index: IndexSeen | None) ->
 
 
 def _node_version(rule_input: RuleInput, _name: str, _index: IndexSeen | None) -> str:
-    return f"add a data node with the same version as the node of the copy{_or_in_place(rule_input)}"
+    return f"add a data node with the same version as the node that holds the copy{_or_in_place(rule_input)}"
 
 
 def _disk(rule_input: RuleInput, _name: str, _index: IndexSeen | None) -> str:
     return (
-        "free disk space on the other nodes or add a data node, until GET _cat/allocation?v shows room for the copy"
-        + _or_in_place(rule_input)
+        "free up disk space on the other nodes or add a data node, until GET _cat/allocation?v shows enough space "
+        "for the copy" + _or_in_place(rule_input)
     )
 
 
@@ -126,7 +128,7 @@ def _closed(rule_input: RuleInput, name: str, _index: IndexSeen | None) -> str:
 
 
 def _no_primary(_rule_input: RuleInput, name: str, _index: IndexSeen | None) -> str:
-    return f"bring back the node with the primary of {name}, or restore the index from a snapshot"
+    return f"start the node that holds the primary of {name}, or restore the index from a snapshot"
 
 
 _REMEDIES: dict[str, Callable[[RuleInput, str, IndexSeen | None], str]] = {

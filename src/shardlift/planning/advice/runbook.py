@@ -14,7 +14,7 @@ from shardlift.text.printed import named, request
 
 _RETURNING, _REBUILT = 64, 8
 _INDEX_EXCLUDE = "index.routing.allocation.exclude._id"
-_GREEN = "GET _cluster/health is green, or yellow only because new replicas wait for the next upgraded node"
+_GREEN = "GET _cluster/health is green, or yellow only because new replicas are waiting for the next upgraded node"
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,7 +73,7 @@ def _with_archived_removed(actions: Iterable[Action]) -> Iterator[Action]:
 def _actions(rule_input: RuleInput, plan: Plan) -> Iterator[Action]:
     members = (rule_input.seen.members.get(node.name) for node in plan.nodes)
     for source in sorted({new_source(member, rule_input.image) for member in members if member is not None} - {""}):
-        yield Action("", "you", f"add {source} to each host that lacks it", in_words=True)
+        yield Action("", "you", f"add {source} to each host that does not have it", in_words=True)
     if plan.downtime:
         yield from _with_downtime(rule_input, plan)
         return
@@ -97,19 +97,19 @@ def _with_downtime(rule_input: RuleInput, plan: Plan) -> Iterator[Action]:
     image, members = rule_input.image, rule_input.seen.members
     lines = {node.name: upgrade_commands(members[node.name], image) for node in plan.nodes}
     before = {name: before_downtime(members[name], image) for name, line in lines.items() if line}
-    snapshot = "take a snapshot of all indices, because these commands keep no files for a rollback"
-    yield Action("", "you", snapshot, "it has succeeded", in_words=True)
+    snapshot = "take a snapshot of all indices, because these commands save no rollback data"
+    yield Action("", "you", snapshot, "the snapshot has succeeded", in_words=True)
     for name in lines:
-        words = f"download {image.reference} and the plugins for it"
+        words = f"download {image.reference} and its plugins"
         yield Action("", name, before[name][0] if name in before else words, in_words=name not in before)
     if rule_input.cluster.traffic_hook is not None:
-        yield Action("", "load balancer", "remove all nodes", "their last requests have ended", in_words=True)
+        yield Action("", "load balancer", "remove all nodes", "their active requests have finished", in_words=True)
     yield from _upgrade_modes(rule_input, "", on=True)
     yield Action("", "cluster", put_settings("persistent", ALLOCATION_ENABLE, "primaries"))  # it outlives the stop
     yield Action("", "cluster", "POST _flush")
     for name in lines:
         stop = before[name][1] if name in before else "stop the node"
-        yield Action(name, name, stop, "its process has ended", in_words=name not in before)
+        yield Action(name, name, stop, "its process has exited", in_words=name not in before)
     for name, line in reversed(lines.items()):
         until = f"GET _cat/nodes?h=name,version shows all nodes with {image.version}" * (name == plan.nodes[0].name)
         yield Action(name, name, line or instruction(members[name], image, stopped=True), until, in_words=not line)
@@ -146,11 +146,11 @@ def _upgrade(rule_input: RuleInput, plan: Plan, node: NodePlan, *, paused: bool)
             request("POST _cluster/voting_config_exclusions?node_ids={}", member.id)
             if member is not None and "," in name
             else request("POST _cluster/voting_config_exclusions?node_names={}", name),
-            "GET _cat/master shows another node",
+            "GET _cat/master shows a different node",
         )
         yield Action(name, "cluster", "DELETE _cluster/voting_config_exclusions?wait_for_removal=false")
     if rule_input.cluster.traffic_hook is not None:
-        yield Action(name, "load balancer", f"remove {named(name)}", "its last requests have ended", in_words=True)
+        yield Action(name, "load balancer", f"remove {named(name)}", "its active requests have finished", in_words=True)
     if not paused:
         yield from _upgrade_modes(rule_input, name, on=True)
     if plan.strategy.keeps_data:

@@ -25,18 +25,18 @@ def rebuild_by_engine(index: IndexSeen, seen: Observation) -> str:
     oldest = min(seen.nodes, key=lambda node: node.release)
     if index.name.startswith(_PLUGIN_SECURITY):
         return advise(
-            "save users and roles with `securityadmin.sh -backup FOLDER`, and check the files; only then "
-            "`securityadmin.sh -dci`, which deletes them all, so that nobody can log in until `securityadmin.sh"
-            " -cd FOLDER` has loaded them"
+            "back up users and roles with `securityadmin.sh -backup FOLDER`, and check the files; only then run"
+            " `securityadmin.sh -dci`, which deletes them all, so that nobody can log in until "
+            "`securityadmin.sh -cd FOLDER` has reloaded them"
         )
     if oldest.engine is EngineKind.OPENSEARCH:
-        return "only its plugin knows how to rebuild it: follow the manual of that plugin"
+        return "only the plugin that owns this index can rebuild it: see the plugin's documentation"
     migrate = advise(
-        "{}, then wait until GET _migration/system_features shows no more to do",
+        "{}, then wait until GET _migration/system_features shows that no migration is needed",
         request("POST _migration/system_features"),
     )
     return (
         migrate
         if oldest.version >= _FIRST_MIGRATION
-        else advise("upgrade to Elasticsearch 7.17 first; there, {}", migrate)
+        else (advise("upgrade to Elasticsearch 7.17 first; then send {}", migrate))
     )

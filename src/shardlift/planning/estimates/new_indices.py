@@ -23,11 +23,11 @@ def new_indices_findings(cluster: str, seen: Observation, duration_s: float) -> 
     return (
         warns(
             cluster,
-            reason=f"new indices are due during the upgrade (about {expected}), and may stay yellow for a while",
-            evidence=f"{len(created)} indices with replicas are younger than 7 days; a replica never goes to an older "
-            "node than its primary, so it waits until the next node is upgraded",
-            remedy="you need not do anything, because Shardlift does not wait for these replicas; until then, do not "
-            "restart upgraded nodes yourself: they may have the only copy",
+            reason=f"about {expected} new indices are expected during the upgrade, and may stay yellow for a while",
+            evidence=f"{len(created)} indices with replicas were created in the last 7 days; a replica is never "
+            "allocated to an older node than its primary, so it waits until the next node is upgraded",
+            remedy="no action is needed, because Shardlift does not wait for these replicas; do not restart upgraded "
+            "nodes during the task, because they may hold the only copy",
             rule=RULE,
         ),
     )

@@ -69,7 +69,7 @@ def judge_load(before: tuple[NodeSeen, ...], now: tuple[NodeSeen, ...], gates: G
     Only the gates of the task limit latencies, since only its people know what is slow.
     """
     if not now:
-        return LoadSeen(Load.ALARM, "the load of the nodes is unknown")
+        return LoadSeen(Load.ALARM, "the node load is unknown")
     earlier = {node.name: node for node in before}
     limits = {name: limit for name, limit in gates.limits.items() if name not in _NO_LOAD}
     asked = (
@@ -78,7 +78,7 @@ def judge_load(before: tuple[NodeSeen, ...], now: tuple[NodeSeen, ...], gates: G
         (Load.BUSY, _above(earlier, now, calm=False)),
         (Load.FAIR, _above(earlier, now, calm=True)),
         (Load.FAIR, _closed(earlier, now, _tighter(limits))),
-        (Load.FAIR, (f"{node.name} was not there before" for node in now if node.name not in earlier)),
+        (Load.FAIR, (f"{node.name} has just joined" for node in now if node.name not in earlier)),
     )
     return next((LoadSeen(load, why) for load, found in asked for why in found), LoadSeen(Load.CALM))
 
@@ -131,9 +131,9 @@ def _figures(node: NodeSeen) -> Iterator[tuple[str, float | None, float, float]]
 
 def _unknown(nodes: tuple[NodeSeen, ...]) -> Iterator[str]:
     for node in nodes:
-        yield from (f"{node.name}: {what} is not known" for what, value, _, _ in _figures(node) if value is None)
+        yield from (f"{node.name}: {what} is unknown" for what, value, _, _ in _figures(node) if value is None)
         if node.rejected_total is None:
-            yield f"{node.name}: rejections are not known"
+            yield f"{node.name}: the number of rejections is unknown"
 
 
 def _above(earlier: Mapping[str, NodeSeen], nodes: tuple[NodeSeen, ...], *, calm: bool) -> Iterator[str]:
@@ -141,10 +141,10 @@ def _above(earlier: Mapping[str, NodeSeen], nodes: tuple[NodeSeen, ...], *, calm
         for what, value, calm_below, busy_from in _figures(node):
             limit = calm_below if calm else busy_from
             if value is not None and value >= limit:
-                yield f"{node.name}: {what} is {value:.2f}, the limit {limit:g}"
+                yield f"{node.name}: {what} is {value:.2f}, the limit is {limit:g}"
         before = earlier.get(node.name, node)
         if (node.rejected_total or 0) > (before.rejected_total or 0):
-            yield f"{node.name}: requests were refused"
+            yield f"{node.name}: requests were rejected"
 
 
 def _closed(earlier: Mapping[str, NodeSeen], nodes: tuple[NodeSeen, ...], limits: Mapping[str, float]) -> Iterator[str]:

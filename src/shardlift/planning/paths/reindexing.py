@@ -60,7 +60,7 @@ def useless(seen: Observation, image: Image) -> str | None:
     """Return why a new index on the present version would be too old as well, or cannot be made. None: it helps."""
     oldest = min(seen.nodes, key=lambda node: node.release)
     if oldest.engine is EngineKind.ELASTICSEARCH and oldest.version < _FIRST_WITHOUT_TYPES:
-        return f"Shardlift rebuilds indices on Elasticsearch 7.0 or later, not on {oldest.version}"
+        return f"Shardlift can only rebuild indices on Elasticsearch 7.0 or later, not on {oldest.version}"
     return oldest_index(image.engine, oldest.engine, oldest.version, image.version)
 
 
@@ -190,7 +190,7 @@ def _state(seen: Observation, index: IndexSeen) -> Iterator[tuple[str, str, str]
     if found := [key for key in _OTHER_BLOCKS if index.settings.get(key) == "true"]:
         # With a block of its metadata, the engine accepts only a request that lifts such a block, and nothing else.
         lifts = " and ".join(put_index(index.name, key, None) for key in found)
-        yield "a block forbids it", f"{' and '.join(found)}: true", f"{lifts}, then try again"
+        yield "an index block prevents it", f"{' and '.join(found)}: true", f"{lifts}, then try again"
     missing = [
         group
         for group, copies in seen.groups.items()
@@ -198,13 +198,17 @@ def _state(seen: Observation, index: IndexSeen) -> Iterator[tuple[str, str, str]
     ]
     if missing:
         shards = ", ".join(str(shard) for _, shard in missing)
-        yield "a primary is not started", f"shard {shards}", "bring back its node, or restore the index from a snapshot"
+        yield (
+            "a primary is not started",
+            f"shard {shards}",
+            "start the node that holds it, or restore the index from a snapshot",
+        )
     size_bytes, free_bytes = _size_bytes(seen, index.name), _free_bytes(seen)
     if size_bytes is not None and free_bytes is not None and size_bytes > free_bytes:
         yield (
-            "the disks have no room for a second one",
-            f"it has {size(size_bytes)}, and {size(free_bytes)} are free below the low watermark",
-            "free disk space, or add a data node",
+            "there is not enough disk space for a second copy of it",
+            f"its size is {size(size_bytes)}, and {size(free_bytes)} are free below the low watermark",
+            "free up disk space, or add a data node",
         )
 
 
@@ -213,38 +217,38 @@ def _kind(index: IndexSeen, seen: Observation) -> Iterator[tuple[str, str, str]]
         yield (
             "it is a searchable snapshot",
             f"index.store.type is {index.settings['index.store.type']}",
-            f"restore it from its snapshot as a normal index; only then {delete_index(index.name)}",
+            f"restore it from its snapshot as a regular index; only then {delete_index(index.name)}",
         )
     if index.frozen:
         yield (
-            "it is frozen, and the engine would copy nothing",
+            "it is frozen, so a reindex would copy nothing",
             "index.frozen is true",
             request("POST {}/_unfreeze", index.name),
         )
     if index.follower:
         yield (
-            "it follows an index of another cluster",
+            "it follows an index in a remote cluster",
             "a CCR follower",
-            f"to make it a normal index for good: {', '.join(request(one, index.name) for one in _UNFOLLOW)}",
+            f"to convert it to a regular index permanently: {', '.join(request(one, index.name) for one in _UNFOLLOW)}",
         )
     if is_system(index):
-        yield "it is a system index", "the engine or a plugin keeps its own data there", rebuild_by_engine(index, seen)
+        yield "it is a system index", "the engine or a plugin stores its own data in it", rebuild_by_engine(index, seen)
 
 
 def _content(index: IndexSeen, body: IndexBody, oldest: NodeSeen) -> Iterator[tuple[str, str, str]]:
     source = body.mappings.get("_source", {})
     if str(source.get("enabled")).lower() == "false" or source.get("excludes") or source.get("includes"):
         yield (
-            "it does not keep whole documents",
+            "it does not store complete documents",
             f"_source is {dict(source)}",
-            f"fill a new index from where the documents came from; only then {delete_index(index.name)}",
+            f"fill a new index from the original data source; only then {delete_index(index.name)}",
         )
     modifies = oldest.engine is EngineKind.ELASTICSEARCH and oldest.version >= _FIRST_MODIFY
     if body.data_stream is not None and not modifies:
         yield (
-            f"{oldest.engine} {oldest.version} cannot exchange an index of a data stream",
+            f"{oldest.engine} {oldest.version} cannot replace a backing index of a data stream",
             f"it belongs to the data stream {body.data_stream}",
-            "reindex it into another data stream, or wait until the retention deletes the index",
+            "reindex it into another data stream, or wait until the retention policy deletes the index",
         )
     name = new_name(index.name, oldest.version)
     if len(name.encode()) > _NAME_MAX_BYTES:

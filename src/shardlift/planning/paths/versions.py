@@ -60,19 +60,21 @@ _FIRST_IN_ORDER = 8
 def hop_allowed(engine: EngineKind, version: Version, to_engine: EngineKind, to_version: Version) -> str | None:
     """Why a rolling upgrade cannot go from the first version to the second. None: it can."""
     if engine is to_engine and to_version < version:
-        return f"{to_version} is older than {version}, and an older engine cannot read what a newer one wrote"
+        return f"{to_version} is older than {version}, and an older engine cannot read data written by a newer one"
     major, minor = to_version.major, to_version.minor
     sources = _SOURCES.get((to_engine, major, minor)) or _SOURCES.get((to_engine, major))
     if sources is None:
-        return f"Shardlift does not know {to_engine} {major}"
+        return f"Shardlift does not support {to_engine} {major}"
     if engine is to_engine is _ES and major >= _FIRST_IN_ORDER and appeared_before(_ES, to_version, version):
         days = f"{released(_ES, to_version) or 'earlier'}", f"{released(_ES, version) or 'later'}"
-        return f"Elastic released {to_version} ({days[0]}) before {version} ({days[1]}), and supports no such upgrade"
+        return (
+            f"Elastic released {to_version} ({days[0]}) before {version} ({days[1]}), and does not support this upgrade"
+        )
     for source, low, high in sources:
         if source is engine and low <= version < high:
             return None
     allowed = " or ".join(f"{source} {low} or later, before {high}" for source, low, high in sources)
-    return f"{to_engine} {to_version} needs {allowed}; the cluster runs {engine} {version}"
+    return f"{to_engine} {to_version} requires {allowed}; the cluster runs {engine} {version}"
 
 
 def breaking_changes(running: Iterable[tuple[EngineKind, Version]], image: Image) -> str | None:
@@ -86,7 +88,7 @@ def oldest_index(engine: EngineKind, created_by: EngineKind, created_on: Version
     """Why the target (`engine`, `to_version`) cannot open an index of this origin. None: it can."""
     bounds = _OLDEST_INDEX.get((engine, to_version.major))
     if bounds is None:
-        return f"Shardlift does not know {engine} {to_version.major}"
+        return f"Shardlift does not support {engine} {to_version.major}"
     oldest = bounds[0] if created_by is _ES else bounds[1]
     if oldest is None:
         return f"{engine} {to_version} cannot open an index created by {created_by} {created_on}"

@@ -66,11 +66,11 @@ def why_alone(rule_input: RuleInput) -> str:
     data = len(expected_data(rule_input))
     limit = min(rule_input.batch_size, data // 2)
     if limit < 2:  # noqa: PLR2004  (as above)
-        return f"at most half of the {data} data nodes may be away"
+        return f"at most half of the {data} data nodes may be down"
     found = check_batches(replace(rule_input, budget=limit), _grouped(rule_input, limit))
     return next(
         (finding.reason for finding in found if finding.severity is Severity.BLOCK),
-        "they must be of one zone and tier, have no copies of the same shard, and not both be needed as masters",
+        "they must be in the same zone and tier, share no shards, and not both be needed for the master quorum",
     )
 
 

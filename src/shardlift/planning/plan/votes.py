@@ -72,7 +72,8 @@ def temporary_master_problem(rule_input: RuleInput) -> str | None:
     if least >= majority(masters):
         return None
     return (
-        f"{MINIMUM_MASTERS} is {value or 'not set'}, of {masters} master-eligible nodes {majority(masters)} must vote"
+        f"{MINIMUM_MASTERS} is {value or 'not set'}, but {majority(masters)} of the {masters} master-eligible nodes "
+        "must vote"
     )
 
 

@@ -52,7 +52,7 @@ def select(contents: Contents, wanted: str, saved_streams: Mapping[str, Sequence
                 f"the snapshot has no index or data stream {named(word)}",
                 field="indices",
                 value=wanted,
-                remedy=f"{did_you_mean(word, known)}it has {some([*map(named, sorted(known))]) or 'none'}",
+                remedy=f"{did_you_mean(word, known)}it contains {some([*map(named, sorted(known))]) or 'none'}",
             )
         matched |= found or {word} & backing
         explicit |= found if names_system else set()
@@ -78,7 +78,7 @@ def select_features(contents: Contents, options: RestoreOptions) -> set[str]:
                 f"the snapshot has no feature state {named(feature)}",
                 field="feature_states",
                 value=feature,
-                remedy=f"it has {some(sorted(contents.feature_states))}"
+                remedy=f"it contains {some(sorted(contents.feature_states))}"
                 if contents.feature_states
                 else "only Elasticsearch 7.12 and later have feature states; name the system indices instead",
             )
@@ -89,10 +89,10 @@ def select_features(contents: Contents, options: RestoreOptions) -> set[str]:
 def _nothing_selected(wanted: str, left_out: Collection[str], contents: Contents) -> UsageError:
     names = some([*map(named, left_out)])
     if not left_out:
-        problem, remedy = "nothing in the snapshot", "name other indices, or choose a different snapshot"
+        problem, remedy = "nothing in the snapshot", "specify different indices, or choose a different snapshot"
     elif others := [one for one in left_out if not one.startswith(_SECURITY)]:
         problem = f"only system indices: {names}"
-        remedy = f"Shardlift restores them only if you name them, such as {named(others[0])}"
+        remedy = f"Shardlift restores system indices only if you specify them by name, such as {named(others[0])}"
     else:
         problem = f"only system indices with users and roles: {names}. Shardlift does not restore them as indices"
         remedy = (

@@ -20,9 +20,10 @@ _SECRET = re.compile("password|passphrase|secret|token", re.IGNORECASE)
 def no_archived_settings(rule_input: RuleInput) -> Iterator[Finding]:
     """The cluster has no `archived.` setting of unknown origin.
 
-    A new version archives the cluster settings that it does not know, and then rejects every settings update. Shardlift
-    removes the settings that its upgrade archives, and lists their values in the task. The rule warns in advance about
-    those that you set. It blocks for a setting that is already archived, unless the target is known to have dropped it.
+    A new version archives the cluster settings that it does not recognize, and then rejects every settings update.
+    Shardlift removes the settings that its upgrade archives, and records their values in the task. The rule warns in
+    advance about those that you set. It blocks if a setting is already archived, unless the target version is known to
+    have removed it.
     """
     settings, target = rule_input.seen.settings, release_name(rule_input.image.reference)
     dropped = dropped_settings(rule_input)

@@ -33,63 +33,63 @@ _ACTIVE = "index.write.wait_for_active_shards"
 def nodes_present(rule_input: RuleInput) -> Iterator[Finding]:
     """Every node is in the cluster, or the task repairs it first.
 
-    A missing node only warns if it is part of the task, because an upgrade often repairs a node that cannot join. No
-    healthy node stops while another one is missing.
+    A missing node that is part of the task is only a warning, because an upgrade often repairs a node that cannot join.
+    No healthy node is stopped while another one is missing.
     """
     repaired = {node.name for node in (rule_input.out if rule_input.repairing else rule_input.repairs)}
     for node in rule_input.out:
         if rule_input.node is not None and node.name in {rule_input.node.name, *rule_input.mates}:
             continue
         if node.name not in repaired:
-            report, then = blocks, "this task leaves it out"
-            remedy = f"read its log and start it; once {node.url} answers and GET _cat/nodes lists it, try again"
+            report, then = blocks, "this task does not include it"
+            remedy = f"check its log and start it; when {node.url} responds and GET _cat/nodes lists it, try again"
         elif rule_input.kind is TaskKind.REPLACING:
-            report, then, remedy = warns, "Shardlift replaces it", "make sure that its old engine stays stopped"
+            report, then, remedy = warns, "Shardlift will replace it", "make sure that its old engine stays stopped"
         else:
-            report, then = warns, "Shardlift repairs it first"
-            remedy = "find the cause in its log, and remove it; the task starts the node"
+            report, then = warns, "Shardlift will repair it first"
+            remedy = "find the cause in its log and fix it; the task will start the node"
         yield report(
             node.name,
             reason=f"the node is not in the cluster; {then}",
-            evidence=f"the cluster has {some(sorted(rule_input.seen.members)) or 'no node'}",
+            evidence=f"current nodes: {some(sorted(rule_input.seen.members)) or 'none'}",
             remedy=remedy,
         )
 
 
 def members_known(rule_input: RuleInput) -> Iterator[Finding]:
-    """Warns about a node that Shardlift does not know, and therefore leaves out.
+    """Warns about a node that is not managed by Shardlift, and is therefore skipped.
 
-    The cluster may refuse that node at its next restart. Adopt the cluster again, stop the node, or upgrade it yourself
+    The cluster may reject that node at its next restart. Adopt the cluster again, stop the node, or upgrade it manually
     before the master-eligible nodes.
     """
     known = {node.name for node in rule_input.cluster.nodes} | rule_input.spares
     upgrades = rule_input.kind is TaskKind.UPGRADING
-    action = "upgrade it yourself, before the master-eligible nodes" if upgrades else "adopt the cluster again"
+    action = "upgrade it manually, before the master-eligible nodes" if upgrades else "adopt the cluster again"
     for member in rule_input.seen.nodes:
         if member.name not in known:
             yield warns(
                 member.name,
-                reason="Shardlift does not know this node, and leaves it out",
+                reason="this node is not managed by Shardlift, and will be skipped",
                 evidence=f"it runs {member.engine} {member.version} at {member.address}",
-                remedy=f"{action}; or stop it if nobody needs it",
+                remedy=f"{action}; or stop it if it is no longer needed",
             )
 
 
 def canary_name_clear(rule_input: RuleInput) -> Iterator[Finding]:
-    """No node that waits for the upgrade has a comma or a star in its name, or a name that changes.
+    """No node to be upgraded has an unstable name, or a comma or an asterisk in its name.
 
-    Shardlift excludes the canary by name, because its id may change, and the engine reads that setting as a list of
+    Shardlift excludes the canary by name, because its ID may change, and the engine treats that setting as a list of
     patterns. A container without `node.name` or a host name gets a new name each time. Rename the node, or use
     `--no-canary`.
     """
-    without = "use --no-canary" if rule_input.kind is TaskKind.UPGRADING else "leave out --canary"
+    without = "use --no-canary" if rule_input.kind is TaskKind.UPGRADING else "omit --canary"
     for node in rule_input.to_stop if rule_input.canary else ():
         if "," in node.name or "*" in node.name:
             yield blocks(
                 node.name,
-                reason="the engine would take the name of this node for the names of others, so it cannot be a canary",
-                evidence="it has a comma or a star",
-                remedy=f"{without}, or give the node another node.name",
+                reason="the node cannot be a canary, because the engine would treat its name as a pattern",
+                evidence="the name contains a comma or an asterisk",
+                remedy=f"{without}, or change node.name",
             )
         elif (member := rule_input.seen.node(node.name)) and (member.named_by_container or member.reported_name):
             yield blocks(
@@ -101,7 +101,7 @@ def canary_name_clear(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def not_leaving(rule_input: RuleInput) -> Iterator[Finding]:
-    """No other operation is shutting a node down (`_nodes/shutdown`) or evacuating it.
+    """No other operation is shutting down a node (`_nodes/shutdown`) or evacuating it.
 
     Two operations on one node would wait for each other, or one would start what the other has stopped.
     """
@@ -110,9 +110,9 @@ def not_leaving(rule_input: RuleInput) -> Iterator[Finding]:
             ended = request("DELETE _nodes/{}/shutdown", rule_input.seen.members[node.name].id)
             yield blocks(
                 node.name,
-                reason="another operation has announced that the node will shut down",
+                reason="another operation has registered the node for shutdown",
                 evidence="GET _nodes/shutdown lists it",
-                remedy=advise("wait until that operation ends, then {}, and try again", ended),
+                remedy=advise("wait for that operation to finish, then {}, and try again", ended),
             )
     member = None if rule_input.node is None else rule_input.seen.node(rule_input.node.name)
     if member is None:
@@ -122,7 +122,7 @@ def not_leaving(rule_input: RuleInput) -> Iterator[Finding]:
             yield blocks(
                 member.name,
                 reason="another operation is evacuating the node",
-                evidence=f"{exclude.key} holds {some(exclude.words)}",
+                evidence=f"{exclude.key} contains {some(exclude.words)}",
                 remedy=f"wait for the operation that set it, or {exclude.removal}",
             )
 
@@ -130,8 +130,8 @@ def not_leaving(rule_input: RuleInput) -> Iterator[Finding]:
 def data_nodes_minimum(rule_input: RuleInput) -> Iterator[Finding]:
     """The cluster has enough data nodes: three for `drain`, two for `in_place` and `auto`, one for `surge`.
 
-    A change of zones needs three, and restarts and replacements are exempt. While one of three nodes is empty, two
-    copies of a shard still have a node each. A cluster with one data node needs `--downtime`.
+    A zone change requires three. Restarts and replacements are exempt. While one of three nodes is empty, two copies of
+    a shard still fit on separate nodes. A cluster with one data node requires `--downtime`.
     """
     if rule_input.strategy is Strategy.SURGE:
         return  # the spare node joins first; copies_fit and the dry run check where the copies go
@@ -139,8 +139,8 @@ def data_nodes_minimum(rule_input: RuleInput) -> Iterator[Finding]:
     upgrades = rule_input.kind is TaskKind.UPGRADING
     if upgrades and len(rule_input.cluster.nodes) == 1:
         yield blocks(
-            reason="a cluster of one node cannot be upgraded without a downtime",
-            evidence=f"its only node is {some(names) or 'unknown'}",
+            reason="a single-node cluster cannot do a rolling upgrade",
+            evidence=f"the only node is {some(names) or 'unknown'}",
             remedy="add two nodes first",
         )
         return
@@ -148,26 +148,26 @@ def data_nodes_minimum(rule_input: RuleInput) -> Iterator[Finding]:
     least = _DATA_NODES_MIN - 1 if stays else _DATA_NODES_MIN
     if len(names) < least:
         yield blocks(
-            reason=f"{'a rolling upgrade' if upgrades else 'a change of zones'} needs at least {least} data nodes",
-            evidence=f"{len(names)} known: {some(names) or 'none'}",
+            reason=f"{'a rolling upgrade' if upgrades else 'a zone change'} requires at least {least} data nodes",
+            evidence=f"found {len(names)}: {some(names) or 'none'}",
             remedy=f"add {counted(least - len(names), 'data node')} first"
             + (", or use --strategy in_place" if upgrades and len(names) == _DATA_NODES_MIN - 1 else ""),
         )
 
 
 def master_quorum(rule_input: RuleInput) -> Iterator[Finding]:
-    """The cluster has a master, and the nodes that stay can elect one.
+    """The cluster has a master, and the remaining nodes can elect one.
 
-    That needs three master-eligible nodes, a majority of the voting configuration (on Elasticsearch 6.8,
-    `discovery.zen.minimum_master_nodes`), and one remaining node that is not `voting_only`. With two, one node has the
-    only vote, and its stop halts the cluster; `surge` adds the third, and `--downtime` stops all nodes together. The
-    rule warns if dedicated masters of Elasticsearch 6.8 change zones without a temporary master.
+    This requires three master-eligible nodes, a majority of the voting configuration (on Elasticsearch 6.8,
+    `discovery.zen.minimum_master_nodes`), and one remaining node that is not `voting_only`. With two master-eligible
+    nodes, one holds the only vote, and stopping it halts the cluster. `surge` adds a third, and `--downtime` stops all
+    nodes together. The rule warns if dedicated masters on Elasticsearch 6.8 change zones without a temporary master.
     """
     if rule_input.seen.elected is None:
         yield blocks(
-            reason="no elected master is known",
-            evidence="the cluster state names none",
-            remedy="wait for an election; if GET _cat/master names none within a minute, read the nodes' logs",
+            reason="the cluster has no elected master",
+            evidence="the cluster state lists none",
+            remedy="wait for an election; if GET _cat/master shows no master after a minute, check the node logs",
         )
     masters = expected_masters(rule_input)
     if masters.isdisjoint(node.name for node in rule_input.to_stop):
@@ -176,7 +176,7 @@ def master_quorum(rule_input: RuleInput) -> Iterator[Finding]:
         return  # the spare node will be the third; the same rule checks that once it has joined
     if len(masters) < MASTERS_MIN:
         yield blocks(
-            reason=f"with fewer than {MASTERS_MIN} master-eligible nodes, the cluster can halt if one stops",
+            reason=f"the cluster has fewer than {MASTERS_MIN} master-eligible nodes, so stopping one can halt it",
             evidence=f"master-eligible nodes: {some(sorted(masters)) or 'none'}",
             remedy=f"add {counted(MASTERS_MIN - len(masters), 'master-eligible node')}, then try again",
         )
@@ -185,16 +185,17 @@ def master_quorum(rule_input: RuleInput) -> Iterator[Finding]:
     if problem is not None:
         yield blocks(
             rule_input.cluster.name if rule_input.node is None else rule_input.node.name,
-            reason="the nodes that stay could not elect a master",
+            reason="the remaining nodes could not elect a master",
             evidence=problem,
-            remedy="start the master-eligible nodes that are away, or add some, then try again",
+            remedy="start the master-eligible nodes that are down, or add more, then try again",
         )
     problem = temporary_master_problem(rule_input) if rule_input.node is None and moved_masters(rule_input) else None
     if problem is not None:
         yield warns(
-            reason="no temporary master joins before the masters change zones: two halves could each elect a master",
+            reason="no temporary master can join before the masters change zones, because that could cause a split "
+            "brain",
             evidence=problem,
-            remedy="you need not do anything: one master moves at a time, and the others are a majority",
+            remedy="no action is needed: one master moves at a time, and the others form a majority",
         )
 
 
@@ -217,15 +218,15 @@ def _election_problem(rule_input: RuleInput, masters: frozenset[str]) -> str | N
 
 
 def last_started_copy(rule_input: RuleInput) -> Iterator[Finding]:
-    """Each shard on a stopping node has a started copy on a node that stays.
+    """Each shard on a node to be stopped has a started copy on another node.
 
     An initializing copy does not count. With `in_place`, this must hold for the whole plan, where a replica counts if
-    it waits for a node under repair. With every strategy, it must hold again before each stop. Add a replica, or use
-    `auto` or `drain`. A restart moves such copies away first, like `auto`.
+    it is waiting for a node under repair. With every strategy, it is checked again before each stop. Add a replica, or
+    use `auto` or `drain`. Like `auto`, a restart relocates such copies first.
     """
     if not rule_input.keeps_copies and rule_input.node is None:
         return
-    other = ", or leave out --no-migrate-data" if rule_input.unsaved else rule_input.or_strategy(Strategy.AUTO)
+    other = ", or omit --no-migrate-data" if rule_input.unsaved else rule_input.or_strategy(Strategy.AUTO)
     for node in rule_input.to_stop:
         if alone := single_copies(rule_input, node.name):
             yield only_copies(node.name, shard_names(alone), rule_input.seen.indices, other)
@@ -243,10 +244,10 @@ def single_copies(rule_input: RuleInput, node: str) -> frozenset[Shard]:
 
 
 def writes_go_on(rule_input: RuleInput) -> Iterator[Finding]:
-    """Warns if `index.write.wait_for_active_shards` needs the copies of a node that stops.
+    """Warns if `index.write.wait_for_active_shards` requires the copies on a node to be stopped.
 
     Writes to that index would wait for the node, and fail after a minute. Remove the setting during the task. An
-    evacuated node counts only if the other nodes cannot take its copy.
+    evacuated node counts only if no other node can hold its copy.
     """
     room = evacuation_room(rule_input) if rule_input.strategy.empties else 0
     waiting = []
@@ -257,9 +258,9 @@ def writes_go_on(rule_input: RuleInput) -> Iterator[Finding]:
     if waiting:
         yield warns(
             some(waiting),
-            reason="writes to these indices fail while a node is away, because they wait for all copies",
-            evidence=f"{_ACTIVE} of {waiting[0]} needs each copy",
-            remedy=advise("{} until the task is done", change_indices(waiting, {_ACTIVE: None})),
+            reason="writes to these indices wait for all copies, so they fail while a node is down",
+            evidence=f"{_ACTIVE} of {waiting[0]} requires every copy",
+            remedy=advise("{} until the task has finished", change_indices(waiting, {_ACTIVE: None})),
         )
 
 
@@ -281,8 +282,7 @@ def only_copies(node: str, alone: list[str], indices: Iterable[IndexSeen] = (), 
         reason=f"{counted(len(alone), 'shard has', 'shards have')} no other started copy",
         evidence=some(alone),
         remedy=advise(
-            "{}, and wait for green",
-            join_remedies(" and ", requests) or "let each of them have a replica on another node",
+            "{}, and wait for green", join_remedies(" and ", requests) or "give each of them a replica on another node"
         )
         + other,
         rule="last_started_copy",

@@ -23,15 +23,15 @@ def indices_backed_up(rule_input: RuleInput) -> Iterator[Finding]:
     """With `--backup-check`: every index is in a successful snapshot, including closed and system indices.
 
     A snapshot does not count if it was taken before the index was created or restored, or if its repository is
-    read-only. The rule warns if the newest snapshot of an index is older than two days or lacks shards. It also warns
-    of each repository that is broken or slow, and counts the others. After a rollback, snapshots that may contain
+    read-only. The rule warns if the latest snapshot of an index is older than two days or is missing shards. It also
+    warns about each broken or slow repository, and counts only the others. After a rollback, snapshots that may contain
     files from the rolled-back upgrade do not count, and the rule warns about their repository.
     """
     if not rule_input.backup_check:
         return
-    without = "send indices_backup_check false"
+    without = "set indices_backup_check to false"
     if rule_input.kind is TaskKind.UPGRADING:  # the other commands lack that option
-        without = "leave out --backup-check (in the CSS API: indices_backup_check false)"
+        without = "omit --backup-check (in the CSS API, set indices_backup_check to false)"
     if rule_input.downtime and rule_input.kind is TaskKind.UPGRADING and not rule_input.keeps:
         without = snapshot_option(rule_input)  # `way_back_exists` needs one, too
     yield from snapshot_needed(rule_input, without)
@@ -42,30 +42,31 @@ def snapshot_needed(rule_input: RuleInput, without: str) -> Iterator[Finding]:
     seen = rule_input.seen
     if seen.snapshotted is None:
         yield blocks(
-            reason="nobody knows whether the indices are in a snapshot",
-            evidence="GET _snapshot/_all did not answer",
-            remedy=f"once GET _snapshot/_all answers this login, try again{without and f'; or {without}'}",
+            reason="Shardlift cannot determine whether the indices are in a snapshot",
+            evidence="GET _snapshot/_all failed",
+            remedy="make sure that GET _snapshot/_all succeeds for this account, then try "
+            f"again{without and f'; or {without}'}",
         )
         return
     missing = sorted(index.name for index in seen.indices if index.name not in seen.snapshotted)
     if missing:
         yield blocks(
             some(missing),
-            reason=f"{counted(len(missing), 'index is', 'indices are')} in no successful snapshot",
+            reason=f"{counted(len(missing), 'index is', 'indices are')} not in any successful snapshot",
             evidence=_why_missing(seen, missing),
             remedy=advise("{}{}", _take(rule_input), without and f", or {without}"),
             tag=FindingTag.SNAPSHOT_POSSIBLE if _has_own_repository(rule_input) else None,
         )
     stale = {
-        name: f"{name}: {one.snapshot} ended {one.ended_at:%Y-%m-%d %H:%M} UTC"
-        + (f", and the newer {one.partial} lacks shards" if one.partial else "")
+        name: f"{name}: {one.snapshot} finished at {one.ended_at:%Y-%m-%d %H:%M} UTC"
+        + (f", and the newer {one.partial} is missing shards" if one.partial else "")
         for name, one in sorted(seen.backups.items())
         if one.ended_at is not None and (seen.at - one.ended_at > _BACKUP_AGE_MAX or one.partial)
     }
     if stale:
         yield warns(
             some(list(stale)),
-            reason=f"the newest snapshot of {counted(len(stale), 'index', 'indices')} is old or lacks shards",
+            reason=f"the latest snapshot of {counted(len(stale), 'index', 'indices')} is old or incomplete",
             evidence=some(list(stale.values())),
             remedy=_take(rule_input),
         )
@@ -78,9 +79,9 @@ def snapshot_needed(rule_input: RuleInput, without: str) -> Iterator[Finding]:
             )
         if one.problem:
             yield warns(
-                reason=f"the repository {named(one.name)} is broken or slow, and what it cannot show does not count",
+                reason=f"repository {named(one.name)} is broken or slow, so snapshots that it cannot list do not count",
                 evidence=one.problem,
-                remedy="repair its storage; if the engine has disabled it, register it anew",
+                remedy="repair its storage; if the engine has disabled the repository, register it again",
             )
 
 
@@ -91,27 +92,30 @@ def rotation_remedy(cluster: str) -> str:
 
 def snapshot_option(rule_input: RuleInput) -> str:
     """Return the remedy that Shardlift takes a snapshot before the upgrade. Empty if it cannot."""
-    return "add --snapshot, which takes one first" if _has_own_repository(rule_input) else ""
+    return "add --snapshot to take one first" if _has_own_repository(rule_input) else ""
 
 
 def way_back_permitted(rule_input: RuleInput) -> Iterator[Finding]:
-    """The login of an adopted cluster with a repository has the rights for restores and rollbacks. It only warns.
+    """Warns if the account of an adopted cluster with a repository lacks the permissions for restores and rollbacks.
 
-    A rollback registers each repository again. OpenSearch cannot say what a login may do. So there the check tries only
-    one of these rights: it asks to unregister a name that no repository can have. An audit log shows that request.
+    A rollback registers each repository again. OpenSearch cannot list an account's permissions, so there the check
+    tests only one of them: it tries to unregister a name that no repository can have. That request appears in the audit
+    log.
     """
     if lacking := rule_input.seen.lacking:
         role = command("shardlift cluster role {} --upgrade", rule_input.cluster.engine)
         yield warns(
-            reason="the login lacks rights for restores and rollbacks",
-            evidence=f"it lacks {some(lacking)}",
-            remedy=advise("give it the roles that `{}` prints", role),
+            reason="the account lacks the permissions for restores and rollbacks",
+            evidence=f"missing: {some(lacking)}",
+            remedy=advise("grant it the roles that `{}` prints", role),
         )
 
 
 def _why_missing(seen: Observation, missing: list[str]) -> str:
     said = [
-        f"{counted(len(seen.snapshotted), 'index is', 'indices are')} in one" if seen.snapshotted else "none is in one"
+        f"{counted(len(seen.snapshotted), 'index is', 'indices are')} in a snapshot"
+        if seen.snapshotted
+        else "no index is in a snapshot"
     ]
     if uncounted := list(dict.fromkeys(seen.uncounted[name] for name in missing if name in seen.uncounted)):
         said.append(some(uncounted))
@@ -139,7 +143,7 @@ def _take(rule_input: RuleInput) -> str:
     if not working and any(one.unsafe for one in seen.repositories):
         return rotation_remedy(cluster.name)
     if not working:
-        return advise("register a repository that works (`shardlift docs snapshots`), and take a snapshot")
+        return advise("register a working repository (`shardlift docs snapshots`), and take a snapshot")
     used = Counter(one.repository for one in seen.backups.values())
     old = any(node.engine is EngineKind.ELASTICSEARCH and node.version < _CLOSED_SHARDS for node in seen.nodes)
     take = request(

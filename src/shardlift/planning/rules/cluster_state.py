@@ -25,20 +25,20 @@ _PENDING_TASKS_MAX = 10
 def cluster_healthy(rule_input: RuleInput) -> Iterator[Finding]:
     """The cluster is green, or yellow with an explanation for every unassigned replica.
 
-    Three explanations count: no node of a fitting version can hold the replica, it waits for a node that the task
-    repairs, or `auto_expand_replicas` wants more copies than awareness allows. To wait for green could take forever
-    then, and to accept any yellow could stop a last copy. No copy may be initializing, nor relocating before a task,
-    unless the node itself is under repair. Red always blocks: the missing primary may be on the disk that a drained
-    node loses. With `--downtime`, only red blocks.
+    Three explanations are accepted: no node of a compatible version can hold the replica, it is waiting for a node that
+    the task repairs, or `auto_expand_replicas` requests more copies than allocation awareness allows. In those cases,
+    waiting for green could take forever, while accepting any yellow status could stop the last copy of a shard. No copy
+    may be initializing, or relocating before a task, unless the node itself is under repair. Red always blocks, because
+    the missing primary may be on a disk that the task empties. With `--downtime`, only red blocks.
     """
     health = rule_input.seen.health
     if health.status is Health.RED:
         lost = sorted({f"{c.index}[{c.shard}]" for c in rule_input.seen.shards if c.primary and not c.serving})
         yield blocks(
-            reason="the cluster is red: primaries are missing",
-            evidence=some(lost) or "health says red",
-            remedy="start the nodes that hold them, then try again; or, if their disks are lost, restore these indices "
-            "from a snapshot, which deletes all that was written to them since",
+            reason="the cluster is red: primary shards are missing",
+            evidence=some(lost) or "cluster health is red",
+            remedy="start the nodes that hold them, then try again; or, if their disks are lost, restore these "
+            "indices from a snapshot, which deletes everything written to them since",
         )
         return
     if rule_input.downtime:
@@ -47,9 +47,9 @@ def cluster_healthy(rule_input: RuleInput) -> Iterator[Finding]:
     if moving and not rule_input.repairing:
         report = warns if rule_input.repairs else blocks
         yield report(
-            reason="shard copies are moving",
+            reason="shards are initializing or relocating",
             evidence=f"{health.initializing} initializing, {health.relocating} relocating",
-            remedy="wait until GET _cluster/health shows none relocating and none initializing, then try again",
+            remedy="wait until GET _cluster/health shows no relocating or initializing shards, then try again",
             tag=FindingTag.PASSES_BY_ITSELF,
         )
     unexplained = _unexplained(rule_input)
@@ -57,11 +57,11 @@ def cluster_healthy(rule_input: RuleInput) -> Iterator[Finding]:
         shown = [f"{c.index}[{c.shard}] {c.unassigned_reason or ''}".strip() for c in unexplained]
         one = unexplained[0]
         copy = {"index": one.index, "shard": one.shard, "primary": one.primary}
-        explain = f"{request('GET _cluster/allocation/explain', body=copy)} says why; fix that"
+        explain = f"find the cause with {request('GET _cluster/allocation/explain', body=copy)}, and fix it"
         enable = rule_input.seen.settings.effective(ALLOCATION_ENABLE) or "all"
         restricted = rule_input.node is None and enable.lower() != "all"
         yield blocks(
-            reason=f"{len(unexplained)} shard copies are unassigned, and mixed node versions are not the reason",
+            reason=f"{len(unexplained)} shard copies are unassigned, and not because of mixed node versions",
             evidence=some(shown),
             remedy=f"{ALLOCATION_ENABLE} is {enable}: enable shard allocation first, and wait for the replicas"
             if restricted
@@ -79,7 +79,7 @@ def _surplus_replicas(seen: Observation, name: str) -> str:
     (replicas,) = placed
     if not 0 <= replicas < index.replicas:
         return ""
-    return advise(", or {}, which keeps each copy that is started", keep_replicas(index, replicas))
+    return advise(", or {}, which keeps every started copy", keep_replicas(index, replicas))
 
 
 def _unexplained(rule_input: RuleInput) -> list[ShardCopy]:
@@ -90,80 +90,81 @@ def _unexplained(rule_input: RuleInput) -> list[ShardCopy]:
 
 
 def cluster_state_at_rest(rule_input: RuleInput) -> Iterator[Finding]:
-    """The master has at most 10 pending tasks, and no unanswered shard fetch.
+    """The master has at most 10 pending tasks, and no in-flight shard fetches.
 
-    With a backlog, the routing table may be out of date. A running task waits for its end.
+    With a backlog, the routing table may be out of date. A running task waits for the backlog to clear.
     """
     health = rule_input.seen.health
     if health.pending_tasks > _PENDING_TASKS_MAX or health.in_flight_fetch:
         yield blocks(
             reason="the elected master has a backlog",
-            evidence=f"{health.pending_tasks} pending tasks (more than {_PENDING_TASKS_MAX} are too many), "
-            f"{health.in_flight_fetch} nodes have not yet listed the copies on their disks",
+            evidence=f"{health.pending_tasks} pending tasks (the limit is {_PENDING_TASKS_MAX}), "
+            f"{health.in_flight_fetch} in-flight shard fetches",
             remedy="wait until GET _cluster/pending_tasks is empty, then try again",
             tag=FindingTag.PASSES_BY_ITSELF,
         )
 
 
 def no_running_snapshot(rule_input: RuleInput) -> Iterator[Finding]:
-    """No snapshot runs.
+    """No snapshot is running.
 
-    A primary cannot move during its snapshot, and a snapshot fails if a node stops. A running task waits up to
+    A primary cannot relocate during its snapshot, and a snapshot fails if a node stops. A running task waits up to
     `SHARDLIFT_SAFETY_TIMEOUT_S`. Consider pausing snapshot policies during the upgrade.
     """
     running = rule_input.seen.running_snapshots
     if running or running is None:
         unknown = running is None
         yield blocks(
-            reason="nobody knows whether a snapshot is running" if unknown else "a snapshot is running",
-            evidence="GET _snapshot/_status did not answer" if unknown else f"{running} running",
-            remedy="wait until GET _snapshot/_status answers with an empty list",
+            reason="Shardlift cannot determine whether a snapshot is running" if unknown else "a snapshot is running",
+            evidence="GET _snapshot/_status failed" if unknown else f"{running} running",
+            remedy="wait until GET _snapshot/_status returns an empty list",
             tag=None if unknown else FindingTag.PASSES_BY_ITSELF,
         )
 
 
 def no_running_work(rule_input: RuleInput) -> Iterator[Finding]:
-    """No reindex, update or delete by query, force merge, shrink, split or clone runs.
+    """No reindex, update by query, delete by query, force merge, shrink, split or clone is running.
 
-    It would end half done when its node stops. A running task waits up to `SHARDLIFT_SAFETY_TIMEOUT_S`.
+    Stopping its node would leave it incomplete. A running task waits up to `SHARDLIFT_SAFETY_TIMEOUT_S`.
     """
     work = rule_input.seen.running_work
     if work is None:
         yield blocks(
-            reason="nobody knows whether an operation is running that a restart would interrupt",
-            evidence="GET _tasks did not answer for all nodes",
-            remedy="once GET _tasks?actions=*reindex*,*forcemerge* answers without node_failures, try again",
+            reason="Shardlift cannot determine whether a restart would interrupt a running operation",
+            evidence="GET _tasks did not cover all nodes",
+            remedy="wait until GET _tasks?actions=*reindex*,*forcemerge* reports no node_failures, then try again",
         )
     elif work:
         yield blocks(
-            reason="an operation is running that a restart would interrupt",
+            reason="a restart would interrupt a running operation",
             evidence=some(list(work)),
             remedy="wait until GET _tasks no longer lists it, then try again",
         )
 
 
 def no_open_searches(rule_input: RuleInput) -> Iterator[Finding]:
-    """Warns if a node that stops has open scrolls or points in time.
+    """Warns if a node to be stopped has open scrolls or points in time.
 
-    They live in its memory. After the stop, the next page can come as an ordinary answer that lacks shards. For
-    Elasticsearch, very many searches at once can look the same.
+    They are held in the node's memory. After the stop, the next page can be a normal response with missing shards. On
+    Elasticsearch, a very large number of concurrent searches can also trigger this warning.
     """
     ready = rule_input.seen.readiness
     held = {} if ready is None else ready.open_searches
     names = [node.name for node in rule_input.to_stop if node.name in held]
     if names:
         yield warns(
-            reason="scrolls or points in time are open; they end with their node, and an export can miss documents",
+            reason="scrolls or points in time are open; they are lost when their node stops, so an export can miss "
+            "documents",
             evidence=f"open search contexts: {some([f'{held[name]} on {name}' for name in names])}",
-            remedy="let exports end first; afterwards, repeat each one that does not check `_shards.failed`",
+            remedy="let exports finish first; afterwards, repeat any export that does not check `_shards.failed`",
         )
 
 
 def load_low(rule_input: RuleInput) -> Iterator[Finding]:
-    """With `--load-check`: each node is below the load limits of CSS.
+    """With `--load-check`: each node is below the CSS load limits.
 
-    These are 1000 queued searches, 200 queued writes, 90 % CPU, and a load of 0.8 per processor. While a node is away,
-    the others do its work.
+    The limits are 1000 queued searches, 200 queued writes, 90% CPU, and a load of 0.8 per processor. While a node is
+    down, the others take over its work.
     """
     if not rule_input.load_check:
         return
@@ -173,7 +174,7 @@ def load_low(rule_input: RuleInput) -> Iterator[Finding]:
                 node.name,
                 reason="the node is too busy, or its load is unknown",
                 evidence=words,
-                remedy="wait until GET _cat/nodes shows less load and CPU, or send cluster_load_check false",
+                remedy="wait until GET _cat/nodes shows lower load and CPU usage, or set cluster_load_check to false",
             )
 
 
@@ -193,4 +194,4 @@ def _loads(node: NodeSeen) -> Iterator[str]:
         if value is None:
             yield f"{what} is unknown"
         elif value >= limit:
-            yield f"{what} is {value:.2f}, the limit {limit}"
+            yield f"{what} is {value:.2f}, the limit is {limit}"

@@ -51,9 +51,9 @@ def _check_mount(rule_input: RuleInput, member: NodeSeen, mount: DataMount) -> I
 
 
 def cluster_stays_reachable(rule_input: RuleInput) -> Iterator[Finding]:
-    """Warns if Shardlift reaches several nodes in containers through only one URL.
+    """Warns if Shardlift has only one URL for several nodes in containers.
 
-    Usually only one container publishes its port. Shardlift cannot observe a rolling task while that node is down.
+    Usually only one container publishes its port. Shardlift cannot monitor a rolling task while that node is down.
     """
     ready, cluster = rule_input.seen.readiness, rule_input.cluster
     if cluster.id and ready and ready.endpoints == 1 < len(cluster.nodes) and ready.containers:

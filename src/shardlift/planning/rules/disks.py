@@ -51,10 +51,10 @@ class _Pool:
 
 
 def empty_disk_room(rule_input: RuleInput) -> Iterator[Finding]:
-    """A node that returns with an empty disk has room there for its copies.
+    """A node that rejoins with an empty data directory has enough disk space for its shard copies.
 
-    With `--no-migrate-data`, its old data stay beside them until all shards are complete, so both must fit. The rule
-    does not apply if the size of the disk is unknown.
+    With `--no-migrate-data`, its old data is kept until all shards have recovered, so both must fit. The rule does not
+    apply if the disk size is unknown.
     """
     if not (rule_input.unsaved or rule_input.new_hosts):
         return
@@ -67,34 +67,36 @@ def empty_disk_room(rule_input: RuleInput) -> Iterator[Finding]:
             continue
         yield blocks(
             node.name,
-            reason="the disk has no room for the copies of this node"
+            reason="there is not enough disk space for this node's shard copies"
             if host is not None
-            else "the disk has no room for the old data of this node and for new copies",
+            else "there is not enough disk space for both this node's old data and its new shard copies",
             evidence=f"{size(needed)} are needed, and {size(free)} are free on {host.name if host else 'its disk'}",
-            remedy="choose a host with a larger disk" if host else "evacuate it first: leave out --no-migrate-data",
+            remedy="choose a host with a larger disk" if host else "evacuate it first: omit --no-migrate-data",
         )
 
 
 def dead_node_is_down(rule_input: RuleInput) -> Iterator[Finding]:
-    """A node that is replaced with `--no-migrate-data` is out of the cluster.
+    """Warns if a node that is replaced with `--no-migrate-data` is still in the cluster.
 
-    The rule only warns. The node returns empty, and its shards have one copy less until the engine has rebuilt them.
+    The node rejoins empty, and its shards have one copy fewer until the engine has rebuilt them.
     """
     for node in rule_input.to_stop if rule_input.unsaved else ():
         if copies := sum(copy.serving for copy in rule_input.seen.copies_on(node.name)):
             yield warns(
                 node.name,
-                reason="the node is in the cluster, and would return with an empty disk",
-                evidence=f"it serves {counted(copies, 'shard copy', 'shard copies')}, which others would rebuild",
-                remedy="evacuate it first: leave out --no-migrate-data",
+                reason="the node is still in the cluster, and would rejoin without its data",
+                evidence=f"it holds {counted(copies, 'shard copy', 'shard copies')}, which would be rebuilt from "
+                "other nodes",
+                remedy="evacuate it first: omit --no-migrate-data",
             )
 
 
 def disk_room(rule_input: RuleInput) -> Iterator[Finding]:
-    """The other nodes of the tier stay below 80 % with the data of an evacuated node.
+    """The other nodes of the tier stay below 80% disk usage with the data of an evacuated node.
 
-    Its largest shard must fit on one of them, and with forced zones only its zone counts. CSS has the same limit; from
-    85 % on, the evacuation would stop. Only `drain` blocks. `in_place` and `auto` warn, and `surge` is exempt.
+    Its largest shard must fit on one of them. With forced awareness, only its zone counts. CSS has the same limit; at
+    85%, the evacuation would stall. The rule blocks `drain`, warns for `in_place` and `auto`, and does not apply to
+    `surge`.
     """
     if rule_input.strategy is Strategy.SURGE:
         return
@@ -104,9 +106,9 @@ def disk_room(rule_input: RuleInput) -> Iterator[Finding]:
     if unknown is not None:
         yield report(
             unknown.name,
-            reason="the disk usage of the node is unknown",
-            evidence="GET _nodes/stats/fs has no figures for it",
-            remedy="read its log and make its data path readable, until GET _cat/allocation shows its disk",
+            reason="the node's disk usage is unknown",
+            evidence="GET _nodes/stats/fs reports no values for it",
+            remedy="check its log and make its data path readable, so that GET _cat/allocation shows its disk",
         )
         return
     settings = held_settings(rule_input)
@@ -124,10 +126,9 @@ def disk_room(rule_input: RuleInput) -> Iterator[Finding]:
         if problem is not None:
             yield report(
                 node.name,
-                reason="the disks of the other nodes have no room for the data of this node",
+                reason="the other nodes do not have enough disk space for this node's data",
                 evidence=problem,
-                remedy=f"add a data node{rule_input.or_strategy(Strategy.IN_PLACE)}, "
-                "or delete indices that nobody needs",
+                remedy=f"add a data node{rule_input.or_strategy(Strategy.IN_PLACE)}, or delete unneeded indices",
             )
 
 
@@ -152,7 +153,7 @@ def _too_full(rule_input: RuleInput, node: NodeSeen, pool: _Pool) -> str | None:
     room = next((free for free, name in pool.roomiest if name != node.name), 0)
     if largest <= room:
         return None
-    return f"its largest shard has {size(largest)}, and no other node has more than {size(room)} free"
+    return f"its largest shard is {size(largest)}, and no other node has more than {size(room)} free"
 
 
 def _size(seen: Observation, copy: ShardCopy) -> int | None:
@@ -167,11 +168,11 @@ def _size(seen: Observation, copy: ShardCopy) -> int | None:
 def disk_watermarks(rule_input: RuleInput) -> Iterator[Finding]:
     """No data node is above the low watermark.
 
-    Such a node takes no replicas, not even those that it had before its restart. After an evacuation the other nodes
-    may be that full for a while. So before a stop they only warn, and the node itself blocks only if it keeps its data.
-    With `--downtime`, transient watermarks do not count, because they end with the stop. The rule then blocks if a
-    replica could not return, or if the node would be above the flood stage. On a single data node, it blocks above
-    the high watermark if the target starts to enforce that watermark there.
+    Such a node accepts no replicas, not even those that it held before its restart. After an evacuation, the other
+    nodes may be that full for a while. Before a stop, they therefore only cause a warning, and the node itself blocks
+    only if it keeps its data. With `--downtime`, transient watermarks are ignored, because the restart clears them. The
+    rule then blocks if a replica could not be reassigned, or if the node would exceed the flood stage. On a single data
+    node, it blocks above the high watermark if the target version starts to enforce that watermark there.
     """
     settings = rule_input.seen.settings
     settings = replace(settings, transient={}) if rule_input.downtime else settings
@@ -190,12 +191,12 @@ def disk_watermarks(rule_input: RuleInput) -> Iterator[Finding]:
         returns = rule_input.node is None or (rule_input.node.name == node.name and rule_input.strategy.keeps_data)
         yield (blocks if returns else warns)(
             node.name,
-            reason="the node takes no replicas: its disk is above the low watermark"
+            reason="the disk is above the low watermark, so the node accepts no replicas"
             if free is not None and needed is not None
-            else "the node may take no replicas: its disk usage is unknown",
+            else "the disk usage is unknown, so the node may not accept replicas",
             evidence=f"{_room(free, total)}, {WATERMARK_LOW} is {watermark_low(settings)}",
-            remedy=f"add a data node; or, if the disk is large enough, raise {WATERMARK_LOW} and the watermarks above "
-            "it; or delete indices that nobody needs",
+            remedy=f"add a data node; or, if the disk is large enough, raise {WATERMARK_LOW} and the higher "
+            "watermarks; or delete unneeded indices",
         )
 
 
@@ -212,7 +213,7 @@ def _full_after_restart(rule_input: RuleInput, node: NodeSeen, settings: Cluster
     if is_above(free_at_flood_stage) and not is_above(free_at_flood_stage, seen.settings):
         report, reason = blocks, "after the restart, the disk would be above the flood stage, which blocks all writes"
     elif is_above(free_at_low) and replicated:
-        report, reason = blocks, "the disk is above the low watermark, so the node's replicas would not return"
+        report, reason = blocks, "the disk is above the low watermark, so the node's replicas would stay unassigned"
     elif alone:
         target = rule_input.image
         already = node.version >= _FIRST_ENFORCED_ALONE[node.engine] and is_above(free_at_high, seen.settings)
@@ -220,7 +221,10 @@ def _full_after_restart(rule_input: RuleInput, node: NodeSeen, settings: Cluster
             return
         report, reason = blocks, "the disk is above the high watermark, so after the restart no index can be created"
     else:
-        report, reason = warns, "the node may take no replicas: its disk is above the low watermark, or unknown"
+        report, reason = (
+            warns,
+            "the disk usage is above the low watermark or unknown, so the node may not accept replicas",
+        )
     transient = any(key.startswith(WATERMARK_LOW.partition("watermark")[0]) for key in seen.settings.transient)
     yield report(
         node.name,
@@ -228,9 +232,11 @@ def _full_after_restart(rule_input: RuleInput, node: NodeSeen, settings: Cluster
         evidence=f"{_room(free, total)}, {WATERMARK_LOW} is {watermark_low(settings)}"
         + (" without the transient settings, which the restart clears" if transient else ""),
         remedy="enlarge the disk; or, if it is large enough, raise the watermarks as persistent settings; or delete "
-        "indices that nobody needs",
+        "unneeded indices",
     )
 
 
 def _room(free: int | None, total: int | None) -> str:
-    return "the node reports no sizes" if free is None or total is None else f"{size(free)} of {size(total)} are free"
+    return (
+        "the node reports no disk usage" if free is None or total is None else f"{size(free)} of {size(total)} are free"
+    )

@@ -34,8 +34,8 @@ def _offer(rule_input: RuleInput) -> str:
     """Return the remedy for such a cluster."""
     some_only = rule_input.chosen is not None and len(rule_input.chosen) < len(rule_input.cluster.nodes)
     how = "restart all nodes with --downtime" if some_only else "use --downtime"
-    source = "a guess" if rule_input.node_s is None else "by the cluster's last task"
-    return f"{how}: all nodes then stop together, for {downtime_words(rule_input.node_s)} ({source})"
+    source = "estimated" if rule_input.node_s is None else "based on the cluster's last task"
+    return f"{how}, which stops all nodes for {downtime_words(rule_input.node_s)} ({source})"
 
 
 def with_downtime_offer(rule_input: RuleInput, findings: tuple[Finding, ...]) -> tuple[Finding, ...]:
@@ -50,33 +50,33 @@ def with_downtime_offer(rule_input: RuleInput, findings: tuple[Finding, ...]) ->
 
 
 def downtime_needed(rule_input: RuleInput) -> Iterator[Finding]:
-    """With `--downtime`: warns if the cluster could go on while its nodes stop one by one.
+    """With `--downtime`: warns if a rolling task is possible instead.
 
-    It can with three master-eligible nodes and two data nodes. A downtime may still be your choice, because only such
-    an upgrade can be rolled back.
+    That requires three master-eligible nodes and two data nodes. You may still prefer a full-cluster restart, because
+    only that kind of upgrade can be rolled back.
     """
     if needs_downtime(rule_input):
         return
     masters, data = len(expected_masters(rule_input)), len(expected_data(rule_input))
     yield warns(
-        reason="all nodes stop together, though the cluster could go on while they stop one by one",
+        reason="all nodes will stop together, although the cluster could stay available if they stopped one at a time",
         evidence=f"it has {masters} master-eligible nodes and {data} data nodes",
-        remedy="leave out --downtime" + (", unless you want to be able to roll back" if rule_input.keeps else ""),
+        remedy="omit --downtime" + (", unless you want to be able to roll back" if rule_input.keeps else ""),
     )
 
 
 def all_nodes_stop(rule_input: RuleInput) -> Iterator[Finding]:
-    """With `--downtime`: every node is in the cluster, and Shardlift knows each member.
+    """With `--downtime`: every node is in the cluster, and is managed by Shardlift.
 
-    Any other node would stay behind with the old version, or with data that no longer fits the others.
+    Any other node would be left with the old version, or with data that no longer matches the others.
     """
     cluster = rule_input.cluster
     for node in rule_input.out:
         yield blocks(
             node.name,
-            reason="the node is not in the cluster, and all nodes must stop and start together",
-            evidence=f"the cluster has {some(sorted(rule_input.seen.members)) or 'no node'}",
-            remedy=f"read its log and start it; once {node.url} answers and GET _cat/nodes lists it, try again",
+            reason="the node is not in the cluster, but all nodes must stop and start together",
+            evidence=f"current nodes: {some(sorted(rule_input.seen.members)) or 'none'}",
+            remedy=f"check its log and start it; when {node.url} responds and GET _cat/nodes lists it, try again",
         )
     known = {node.name for node in cluster.nodes}
     adopt = advise_adoption(cluster)
@@ -84,41 +84,42 @@ def all_nodes_stop(rule_input: RuleInput) -> Iterator[Finding]:
         if member.name not in known:
             yield blocks(
                 member.name,
-                reason="Shardlift does not know this node, so it would go on while all others stop",
+                reason="this node is not managed by Shardlift, so it would keep running while all others stop",
                 evidence=f"it runs {member.engine} {member.version} at {member.address}",
-                remedy=advise("adopt the cluster again with `{}`; or stop the node if nobody needs it", adopt),
+                remedy=advise("adopt the cluster again with `{}`; or stop the node if it is no longer needed", adopt),
             )
 
 
 def no_transient_settings(rule_input: RuleInput) -> Iterator[Finding]:
-    """With `--downtime`: warns about transient cluster settings, which end when all nodes stop.
+    """With `--downtime`: warns about transient cluster settings, which a full-cluster restart clears.
 
-    Make those persistent that you need. The rule blocks if one of them hides a persistent value that restricts shard
-    allocation or makes the cluster read-only, because that value would be in force after the start.
+    Make the ones you need persistent. The rule blocks if one of them overrides a persistent value that restricts shard
+    allocation or makes the cluster read-only, because that value would take effect after the restart.
     """
     settings = rule_input.seen.settings
     lost = {key: value for key, value in sorted(settings.transient.items()) if settings.persistent.get(key) != value}
     for key, harmless in _HARMLESS.items():
         if key in lost and (hidden := settings.persistent.get(key, harmless)).lower() != harmless:
             yield blocks(
-                reason="after the stop, a persistent setting would restrict the cluster",
-                evidence=f"{key} is {hidden!r}, and only the transient value {lost.pop(key)!r} hides that",
+                reason="a restrictive persistent setting would take effect after the restart",
+                evidence=f"{key} is {hidden!r}, and only the transient value {lost.pop(key)!r} overrides it",
                 remedy=put_settings("persistent", key, None),
             )
     if lost:
         yield warns(
-            reason=f"the stop of all nodes ends {counted(len(lost), 'transient setting')}",
+            reason=f"a full-cluster restart clears {counted(len(lost), 'transient setting')}",
             evidence=some(list(lost)),
-            remedy="GET _cluster/settings shows the values; set those that you need as persistent ones first",
+            remedy="check the values with GET _cluster/settings, and make the ones you need persistent first",
         )
 
 
 def cluster_can_form(rule_input: RuleInput) -> Iterator[Finding]:
-    """With `--downtime`: the `gateway.*` settings of the master-eligible nodes let the cluster start with its nodes.
+    """With `--downtime`: the `gateway.*` settings of the master-eligible nodes allow the cluster to recover.
 
-    These settings count only after a stop of all nodes, so an outdated number goes unnoticed. It blocks if
-    `gateway.recover_after_data_nodes` or one of its relatives wants more nodes than there are: no shard would ever
-    start. It warns if the master would wait for `gateway.recover_after_time`, by default five minutes.
+    These settings only apply after a full-cluster restart, so an outdated value goes unnoticed. The rule blocks if
+    `gateway.recover_after_data_nodes` or a related setting requires more nodes than the cluster has, because no shard
+    would ever start. It warns if the master would wait for `gateway.recover_after_time`, which defaults to five
+    minutes.
     """
     ready, masters = rule_input.seen.readiness, expected_masters(rule_input)
     have = {"nodes": len(masters | expected_data(rule_input)), "data_nodes": len(expected_data(rule_input))}
@@ -127,9 +128,9 @@ def cluster_can_form(rule_input: RuleInput) -> Iterator[Finding]:
         if never := _too_high(host, "gateway.recover_after_", have):
             yield blocks(
                 host.node,
-                reason="after the stop, the cluster would wait for ever for more nodes than it has",
+                reason="after the restart, the cluster would wait indefinitely for more nodes than it has",
                 evidence=never,
-                remedy="remove this line from the node's configuration file, and restart that node yourself",
+                remedy="remove this line from the node's configuration file, and restart that node manually",
             )
             continue
         expects = any(f"gateway.expected_{kind}" in host.settings for kind in have)
@@ -137,7 +138,7 @@ def cluster_can_form(rule_input: RuleInput) -> Iterator[Finding]:
         if waits := _too_high(host, "gateway.expected_", have) or (time and not expects):
             yield warns(
                 host.node,
-                reason=f"after the stop, the cluster waits {time or '5m'} before it starts any shard",
+                reason=f"after the restart, the cluster will wait {time or '5m'} before it starts any shard",
                 evidence=waits if isinstance(waits, str) else f"{_RECOVER_AFTER_TIME} is {time}",
                 remedy="remove this line from the node's configuration file, or expect a longer downtime",
             )

@@ -21,42 +21,42 @@ from shardlift.text.remedy import advise
 _REHEARSED = {  # how to report the answer, the reason, and the remedy
     "fails": (
         blocks,
-        "a copy of the node does not start with {image}",
-        "correct the node's configuration and check again; if you are sure that the node starts, use --no-rehearse",
+        "the node failed to start with {image} in the rehearsal",
+        "fix the node's configuration and check again; if you are sure that the node will start, use --no-rehearse",
     ),
     "refuses": (
         blocks,
-        "{image} refuses the node's metadata, so the node would not start",
+        "{image} rejects the node's metadata, so the node would not start",
         (
-            "correct what the engine names, and check again; for a mapping or an old index, copy the documents into "
-            "a new index that {image} accepts, and then delete the old one"
+            "fix the problem that the engine reports, and check again; for a mapping or an old index, copy the "
+            "documents into a new index that {image} accepts, and then delete the old one"
         ),
     ),
     "unchecked": (
         warns,
-        "nobody knows whether {image} accepts the node's metadata",
-        "remove this cause and check again, or watch the first start closely",
+        "the rehearsal could not verify that {image} accepts the node's metadata",
+        "fix the cause and check again, or monitor the first start closely",
     ),
     "slow": (
         warns,
-        "systemd may end the start of {image} before the node is up",
-        "raise TimeoutStartSec in a drop-in of the node's unit",
+        "systemd may time out before the node has started with {image}",
+        "increase TimeoutStartSec in a drop-in for the node's unit",
     ),
     "unknown": (
         warns,
-        "nobody knows whether the node starts with {image}",
-        "remove this cause and check again, or watch the first start closely",
+        "the rehearsal could not verify that the node starts with {image}",
+        "fix the cause and check again, or monitor the first start closely",
     ),
     "changes": (
         warns,
         "Shardlift will change a configuration file for {image}",
-        "if you want something else, change the file before the upgrade",
+        "to use a different value, edit the file before the upgrade",
     ),
 }
 
 
 def target_differs(rule_input: RuleInput) -> Iterator[Finding]:
-    """At least one node does not run the target image.
+    """At least one node is not running the target image.
 
     Otherwise an empty task would look like a successful upgrade.
     """
@@ -64,15 +64,16 @@ def target_differs(rule_input: RuleInput) -> Iterator[Finding]:
         yield blocks(
             reason="all nodes already run the target image",
             evidence=f"they run {release_name(rule_input.image.reference)}",
-            remedy=advise("choose another image (`shardlift image list`)"),
+            remedy=advise("choose a different image (`shardlift image list`)"),
         )
 
 
 def version_hop_allowed(rule_input: RuleInput) -> Iterator[Finding]:
-    """One rolling upgrade leads from each running version to the target.
+    """Each running version can be upgraded directly to the target.
 
-    The master would refuse the node only after its old engine has stopped. `shardlift docs paths#allowed-hops` lists
-    the hops, and what to do if there is none. The rule warns if neither Shardlift nor a host knows the target release.
+    Otherwise the master would reject the node, but only after its old engine has stopped. `shardlift docs
+    paths#allowed-hops` lists the supported hops and the alternatives. The rule warns if neither Shardlift nor a host
+    knows the target release.
     """
     seen = {(node.engine, node.version) for node in rule_input.seen.nodes}
     for engine, version in sorted(seen):
@@ -80,14 +81,17 @@ def version_hop_allowed(rule_input: RuleInput) -> Iterator[Finding]:
         if reason is not None:
             back = engine is rule_input.image.engine and rule_input.image.version < version
             yield blocks(
-                reason=f"{release_name(f'{engine}:{version}')} cannot go to {release_name(rule_input.image.reference)} "
-                f"in one {'upgrade' if rule_input.downtime else 'rolling upgrade'}",
+                reason=f"{release_name(f'{engine}:{version}')} cannot be upgraded to "
+                f"{release_name(rule_input.image.reference)} in one "
+                f"{'step' if rule_input.downtime else 'rolling upgrade'}",
                 evidence=reason,
-                remedy=advise("choose a newer version (`shardlift image list`); to go back, {}", _way_back(rule_input))
+                remedy=advise(
+                    "choose a newer version (`shardlift image list`); to downgrade, {}", _way_back(rule_input)
+                )
                 if back
                 else advise(
                     "run `shardlift upgrade CLUSTER --to IMAGE`, which finds an upgrade path with several hops; or "
-                    "choose another target (`shardlift image list`)"
+                    "choose a different target (`shardlift image list`)"
                 ),
             )
 
@@ -96,18 +100,18 @@ def version_hop_allowed(rule_input: RuleInput) -> Iterator[Finding]:
     if candidates:
         yield blocks(
             some(candidates),
-            reason="these nodes run a release candidate, and there is no supported upgrade from one",
+            reason="these nodes run a release candidate, which cannot be upgraded",
             evidence="GET _nodes shows a version such as 9.0.0-rc1",
-            remedy="create a new cluster of a finished release, and copy the indices there with the reindex API",
+            remedy="create a new cluster with a final release, and copy the indices with the reindex API",
         )
     yield from _third_version(rule_input, {version for engine, version in seen if engine is EngineKind.ELASTICSEARCH})
     # The default distribution of Elasticsearch has X-Pack, and each of its nodes has this attribute.
     licensed = [node.name for node in rule_input.seen.nodes if node.attributes.get("xpack.installed") == "true"]
     if licensed and rule_input.image.engine is EngineKind.OPENSEARCH:
         yield blocks(
-            reason="Elasticsearch with X-Pack cannot go to OpenSearch in a rolling upgrade",
-            evidence=f"OpenSearch cannot read the licence in the cluster state; nodes with X-Pack: {some(licensed)}",
-            remedy="create a new OpenSearch cluster, and restore a snapshot there, or reindex from the old one",
+            reason="a rolling upgrade from Elasticsearch with X-Pack to OpenSearch is not possible",
+            evidence=f"OpenSearch cannot read the license in the cluster state; nodes with X-Pack: {some(licensed)}",
+            remedy="create a new OpenSearch cluster and restore a snapshot into it, or reindex from the old cluster",
         )
 
 
@@ -119,7 +123,7 @@ def _unknown_release(rule_input: RuleInput) -> Iterator[Finding]:
         return
     nearest = max((one for one in known if one < image.version), default=min(known))
     yield warns(
-        reason=f"Shardlift does not know the release {release_name(image.reference)}",
+        reason=f"{release_name(image.reference)} is not a known release",
         evidence=f"the closest known release is {nearest}, and the latest is {max(known)}",
         remedy="check the version for a typo; if the release is newer than Shardlift, read its breaking changes",
     )
@@ -140,25 +144,25 @@ def _third_version(rule_input: RuleInput, running: set[Version]) -> Iterator[Fin
     if len(running) > 1 and image.engine is EngineKind.ELASTICSEARCH and image.version not in running:
         newest = f"elasticsearch:{max(running)}"
         yield blocks(
-            reason="the cluster already runs two versions, and Elasticsearch supports no third one beside them",
+            reason="the cluster already runs two versions, and Elasticsearch does not support a third",
             evidence=f"its nodes run {' and '.join(map(str, sorted(running)))}",
             remedy=f"first upgrade all nodes to {newest}, and then to {image.reference}",
         )
 
 
 def index_compatible(rule_input: RuleInput) -> Iterator[Finding]:
-    """The target can open every index, including closed, hidden and system indices.
+    """The target version can open every index, including closed, hidden and system indices.
 
-    With one index that is too old, no new node can join. An unreadable `index.version.created` blocks too. The rule
-    repeats because a restored snapshot can bring an old index back. `shardlift docs paths#old-indices` has the
-    remedies.
+    A single index that is too old prevents all upgraded nodes from joining. An unreadable `index.version.created` also
+    blocks. The rule runs again before each node, because restoring a snapshot can bring back an old index. See
+    `shardlift docs paths#old-indices` for the remedies.
     """
     for index in rule_input.seen.indices:
         reason = cannot_open(rule_input.image, index)
         if reason is not None:
             yield blocks(
                 index.name,
-                reason=f"{release_name(rule_input.image.reference)} cannot open such old indices",
+                reason=f"these indices are too old for {release_name(rule_input.image.reference)}",
                 evidence=reason,
                 remedy=_rebuild(rule_input, index),
             )
@@ -178,15 +182,15 @@ def _rebuild(rule_input: RuleInput, index: IndexSeen) -> str:
     if is_system(index):
         return ways
     if opens_read_only(rule_input.image, index):
-        ways += advise("; or {}, if nobody writes to it any more", request("PUT {}/_block/write", name))
+        ways += advise("; or {}, if it no longer receives writes", request("PUT {}/_block/write", name))
     return advise("{}; or {}", ways, delete_index(name))
 
 
 def java_available(rule_input: RuleInput) -> Iterator[Finding]:
-    """On a local cluster: the machine has a Java that the target runs on, with the modules that it needs.
+    """On a local cluster: the machine has a JVM that the target version supports, with the required modules.
 
-    Shardlift searches `SHARDLIFT_JAVA_HOMES`, `JAVA_HOME` and `/usr/lib/jvm`, then uses its own. Restart the server
-    after you change these variables.
+    Shardlift searches `SHARDLIFT_JAVA_HOMES`, `JAVA_HOME` and `/usr/lib/jvm`, and then falls back to its bundled JVM.
+    Restart the server after you change these variables.
     """
     if rule_input.java_problem is not None:
         yield blocks(
@@ -200,7 +204,7 @@ def java_available(rule_input: RuleInput) -> Iterator[Finding]:
 def plugins_available(rule_input: RuleInput) -> Iterator[Finding]:
     """On a local cluster: the target image has every plugin that the nodes use.
 
-    A plugin must match its engine's version exactly. Without it, a node cannot open the indices that need it.
+    A plugin must match the engine version exactly. Without it, a node cannot open the indices that depend on it.
     """
     if rule_input.image_plugins is None:
         return
@@ -212,19 +216,22 @@ def plugins_available(rule_input: RuleInput) -> Iterator[Finding]:
         if missing:
             yield blocks(
                 node.name,
-                reason="the target image lacks plugins that the node uses",
+                reason="the target image is missing plugins that the node uses",
                 evidence=", ".join(missing),
-                remedy=advise("add an image that has them (`shardlift image add`), or remove them from the cluster"),
+                remedy=advise(
+                    "add an image that includes them (`shardlift image add`), or remove them from the cluster"
+                ),
             )
 
 
 def hosts_ready(rule_input: RuleInput) -> Iterator[Finding]:
-    """With access to the hosts: each one can get the target and its plugins, and nothing there disturbs the upgrade.
+    """With host access: each host can get the target version and its plugins, and nothing on it interferes with the
+    upgrade.
 
-    It blocks for a missing package or plugin, several nodes in one folder, an unusable archive layout, and an expired
-    certificate. It warns if the engine would not start after a reboot; if a timer, cron, needrestart, Puppet or
-    Chef manages the engine; if the present version is no longer available for a rollback; if a certificate expires
-    within 14 days; if the clock is off by more than a minute; if one of several package sources is broken; and if
+    The rule blocks for a missing package or plugin, several nodes in one directory, an unsupported archive layout, or
+    an expired certificate. It warns if the engine would not start after a reboot; if a timer, cron, needrestart, Puppet
+    or Chef manages the engine; if the current version is no longer available for a rollback; if a certificate expires
+    within 14 days; if the clock is off by more than a minute; if one of several package repositories is broken; or if
     another package manager is running.
     """
     nodes = {node.name for node in rule_input.to_stop}
@@ -244,11 +251,11 @@ def hosts_ready(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def target_starts(rule_input: RuleInput) -> Iterator[Finding]:
-    """With access to the hosts: a copy of each node has started there, with the target and the node's metadata.
+    """With host access: a sandboxed copy of each node starts with the target version and the node's metadata.
 
-    So a mapping or an index that the target refuses is found while all nodes run. It warns if a host cannot rehearse,
-    or only without the metadata; if the start takes longer than the unit allows; and about each line of your
-    configuration that Shardlift will change. See `shardlift docs hosts#the-rehearsal`.
+    This finds an incompatible mapping or index while all nodes are still running. The rule warns if a host cannot run
+    the rehearsal, or only without the metadata; if the start takes longer than the unit allows; and about each
+    configuration line that Shardlift will change. See `shardlift docs hosts#rehearsal`.
     """
     waiting = {node.name for node in rule_input.to_stop}
     nodes: defaultdict[tuple[str, str], list[str]] = defaultdict(list)  # those with the same answer, by the answer
@@ -270,13 +277,13 @@ def _answers(rehearsal: Rehearsal, present: str) -> Iterator[tuple[str, str]]:
     if rehearsal.starts is None:
         yield "unknown", rehearsal.cause
     elif not rehearsal.starts:
-        now = "" if rehearsal.restarts is not False else f"; a restart with {present} fails, too"
+        now = "" if rehearsal.restarts is not False else f"; a restart with {present} would also fail"
         yield "refuses" if rehearsal.refuses_metadata else "fails", f"{rehearsal.cause}{now}"
     if rehearsal.unchecked and rehearsal.starts is not False:
         yield "unchecked", rehearsal.unchecked
     took_s, limit_s = rehearsal.start_s, rehearsal.start_limit_s
     if took_s and limit_s and took_s > limit_s:
-        yield "slow", f"the copy needed {took_s:.0f} s with idle processor time, and the unit allows {limit_s:.0f} s"
+        yield "slow", f"the rehearsal took {took_s:.0f} s at idle CPU priority, and the unit allows {limit_s:.0f} s"
     for change in rehearsal.changes:
         yield "changes", change
 
@@ -291,9 +298,9 @@ def _engines_apart(rule_input: RuleInput) -> Iterator[Finding]:
         if len(names) > 1:
             yield blocks(
                 some(names),
-                reason="these nodes share one engine, and each must get the new one alone",
+                reason="these nodes share one installation, so they cannot be upgraded separately",
                 evidence=f"all run from {home} on {address}",
-                remedy="upgrade with --by-hand, and restart them together; or give each its own archive",
+                remedy="upgrade with --by-hand and restart them together; or give each node its own installation",
             )
 
 
@@ -307,11 +314,11 @@ def _package_obtainable(name: str, host: HostReport, image: Image) -> Iterator[F
         same = host.installed.package.startswith(f"{image.engine}-") and host.home == f"/usr/share/{image.engine}"
         yield blocks(
             name,
-            reason=f"no package of {image.reference} can replace the installed one",
-            evidence=f"the engine comes from the package {host.installed.package}",
-            remedy=f"install the package {image.engine} in the present version first; or upgrade with --by-hand"
+            reason=f"no {image.reference} package can replace the installed one",
+            evidence=f"the engine is installed from the package {host.installed.package}",
+            remedy=f"first install the current version from the package {image.engine}; or upgrade with --by-hand"
             if same
-            else "upgrade with --by-hand or --host-command, and take the packages of its maker",
+            else "upgrade with --by-hand or --host-command, using the packages of that product's vendor",
         )
         return
     if version not in offered:
@@ -320,18 +327,19 @@ def _package_obtainable(name: str, host: HostReport, image: Image) -> Iterator[F
     if host.source_problem and (version, kind) not in host.sendable:
         yield warns(
             name,
-            reason=f"the host cannot read one of its package sources, but another one has {image.reference}",
+            reason=f"the host cannot read one of its package repositories, but another one provides {image.reference}",
             evidence=host.source_problem,
-            remedy="repair or remove that source",
+            remedy="repair or remove that repository",
         )
     if host.installed.version not in offered:
         yield warns(
             name,
-            reason="the package source of the host no longer has the present version, so the node could not go back",
-            evidence=f"{host.installed.version} is missing; it has {', '.join(host.offered[-5:])}",
+            reason="the host's package repository no longer provides the current version, so the node could not be "
+            "reverted",
+            evidence=f"{host.installed.version} is missing; available versions: {', '.join(host.offered[-5:])}",
             remedy=advise(
-                "give that package to Shardlift (`shardlift image add FILE`), or accept that a node that fails "
-                "needs a repair"
+                "add that package to Shardlift (`shardlift image add FILE`), or accept that a failed node will need"
+                " manual repair"
             ),
             tag=FindingTag.NO_OLD_PACKAGE,
         )
@@ -341,19 +349,20 @@ def _unobtainable(name: str, host: HostReport, image: Image) -> Finding:
     if host.source_problem:
         return blocks(
             name,
-            reason="the host cannot read its package source",
+            reason="the host cannot read its package repository",
             evidence=host.source_problem,
             remedy=advise(
-                "repair the source; or give the package to Shardlift, which sends it: `shardlift image add FILE`"
+                "repair the repository; or add the package to Shardlift, which uploads it to the host: `shardlift "
+                "image add FILE`"
             ),
         )
     return blocks(
         name,
-        reason=f"the package source of the host does not have {image.reference}",
-        evidence=f"it has {', '.join(host.offered[-5:]) or 'no version'}",
+        reason=f"the host's package repository does not provide {image.reference}",
+        evidence=f"available versions: {', '.join(host.offered[-5:]) or 'none'}",
         remedy=advise(
-            "add the vendor's source for this release; or give the package to Shardlift, which sends it: "
-            "`shardlift image add FILE`"
+            "add the vendor's repository for this release; or add the package to Shardlift, which uploads it to"
+            " the host: `shardlift image add FILE`"
         ),
     )
 
@@ -363,9 +372,11 @@ def _plugins_obtainable(name: str, host: HostReport, image: Image) -> Iterator[F
     if missing := _missing_plugins(host, image):
         yield blocks(
             name,
-            reason="the node has plugins that do not come with its package, and each release needs its own",
+            reason="the node has additional plugins, which must match the new version",
             evidence=", ".join(f"{plugin.name} {plugin.version}" for plugin in missing),
-            remedy=advise("download the .zip file of each for {}, then `shardlift image add FILE`", image.version),
+            remedy=advise(
+                "download each plugin's .zip file for {}, then run `shardlift image add FILE`", image.version
+            ),
         )
 
 

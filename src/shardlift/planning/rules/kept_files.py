@@ -16,15 +16,15 @@ from shardlift.text.remedy import advise
 _REFUSED = {
     TaskKind.UPGRADING: "another upgrade",
     TaskKind.REPLACING: "a replacement",
-    TaskKind.AZ_MIGRATION: "a change of zones",
+    TaskKind.AZ_MIGRATION: "a zone change",
 }
 
 
 def upgrade_finalized(rule_input: RuleInput) -> Iterator[Finding]:
-    """The hosts keep no files for the rollback of an earlier upgrade.
+    """The hosts have no rollback data from an earlier upgrade.
 
-    A rollback needs the same nodes with the same disks. So another upgrade, a replacement and a change of zones wait
-    for `shardlift task finalize` or `shardlift task rollback`. A restart is allowed.
+    A rollback requires the same nodes with the same disks. Before another upgrade, a replacement or a zone change, run
+    `shardlift task finalize` or `shardlift task rollback`. Restarts are allowed.
     """
     cluster = rule_input.cluster
     if cluster.kept is None or rule_input.kind not in _REFUSED:
@@ -32,12 +32,12 @@ def upgrade_finalized(rule_input: RuleInput) -> Iterator[Finding]:
     finalize = command("shardlift task finalize {}", cluster.name)
     rollback = command("shardlift task rollback {}", cluster.name)
     yield blocks(
-        reason=f"the cluster can still be rolled back, and {_REFUSED[rule_input.kind]} would end that",
-        evidence=f"the hosts keep the files of {release_name(cluster.kept.release)} "
-        f"from {cluster.kept.since:%Y-%m-%d %H:%M} UTC",
+        reason=f"the cluster can still be rolled back, and {_REFUSED[rule_input.kind]} would make that impossible",
+        evidence=f"the hosts have rollback data for {release_name(cluster.kept.release)} from "
+        f"{cluster.kept.since:%Y-%m-%d %H:%M} UTC",
         remedy=advise(
-            "keep the new version with `{}`, which frees those files; or return with `{}`, which deletes all "
-            "that was written since",
+            "keep the new version with `{}`, which frees the rollback data; or roll back with `{}`, which "
+            "deletes all writes since then",
             finalize,
             rollback,
         ),
@@ -45,19 +45,19 @@ def upgrade_finalized(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def way_back_exists(rule_input: RuleInput) -> Iterator[Finding]:
-    """An upgrade with `--downtime` keeps what the old version needs, or every index is in a snapshot.
+    """An upgrade with `--downtime` can save rollback data, or every index is in a snapshot.
 
-    All nodes change at once, so no old node is left if the new version fails. Nothing is kept if you or your program
-    work on the hosts, if the nodes run different images, if a file system has no hard links, or if a host cannot get
-    the old package. The rule then warns that there is no rollback, and blocks until each index is in a snapshot.
-    `--snapshot` takes one first.
+    All nodes change at the same time, so no old node is left if the new version fails. Rollback data cannot be saved if
+    you or your script do the work on the hosts, if the nodes run different images, if a file system does not support
+    hard links, or if a host cannot get the old package. The rule then warns that no rollback is available, and blocks
+    until every index is in a snapshot. `--snapshot` takes one first.
     """
     if rule_input.keeps or not rule_input.waiting:
         return
     for subject, cause, remedy in _obstacles(rule_input):
         yield warns(
             subject,
-            reason="there is no way back to the old version but a snapshot, because its files cannot be kept",
+            reason="rollback data cannot be saved, so the old version can only be recovered from a snapshot",
             evidence=cause,
             remedy=remedy,
         )
@@ -71,28 +71,28 @@ def way_back_exists(rule_input: RuleInput) -> Iterator[Finding]:
 
 def _obstacles(rule_input: RuleInput) -> Iterator[tuple[str, str, str]]:
     """Yield why nothing is kept: the nodes, the cause, and the remedy."""
-    accept = "accept that only a restore into a new cluster undoes this upgrade"
+    accept = "accept that this upgrade can only be undone by restoring a snapshot into a new cluster"
     if rule_input.keep_problems is None:
         yield (
             "",
-            "Shardlift keeps them only if it works on the hosts itself",
+            "Shardlift can only save it when it does the work on the hosts itself",
             f"adopt the cluster with --ssh, --here or --compose, or {accept}",
         )
     elif not rule_input.keep_problems:
-        yield "", "the nodes run different images, so there is no one old version", accept
+        yield "", "the nodes run different images, so there is no single version to roll back to", accept
     nodes: dict[str, list[str]] = {}
     for name, problem in (rule_input.keep_problems or {}).items():
         nodes.setdefault(problem, []).append(name)
     for problem, names in nodes.items():
-        yield some(names), problem, f"remove this cause, or {accept}"
+        yield some(names), problem, f"fix the cause, or {accept}"
 
 
 def kept_files_fit(rule_input: RuleInput) -> Iterator[Finding]:
-    """An upgrade with `--downtime` has room for the kept files, below the disk watermarks.
+    """An upgrade with `--downtime` has enough disk space for the rollback data, below the watermarks.
 
-    They take no space at first. But the engine's merges and deletions free none until `shardlift task finalize`, so a
-    node can need the size of its data once more. The rule warns if that would pass a watermark. It blocks if it would
-    pass the flood stage, which stops writes, and the disk is above the high watermark already.
+    The rollback data takes no space at first. However, merges and deletions free no space until `shardlift task
+    finalize`, so a node's disk usage can double. The rule warns if that would exceed a watermark. It blocks if it would
+    exceed the flood stage, which blocks writes, and the disk is already above the high watermark.
     """
     for node in rule_input.seen.nodes if rule_input.keeps else ():
         data = sum(copy.size_bytes or 0 for copy in rule_input.seen.copies_on(node.name))
@@ -102,25 +102,25 @@ def kept_files_fit(rule_input: RuleInput) -> Iterator[Finding]:
 
 def _room(rule_input: RuleInput, node: NodeSeen, data: int) -> Finding | None:
     settings, free, total = rule_input.seen.settings, node.disk_available_bytes, node.disk_total_bytes
-    soon = advise("watch the disk, and run `{}` soon", command("shardlift task finalize {}", rule_input.cluster.name))
+    soon = advise("monitor the disk, and run `{}` soon", command("shardlift task finalize {}", rule_input.cluster.name))
     if free is None or total is None:
-        reason = "nobody knows whether the disk has room for the kept files"
-        return warns(node.name, reason=reason, evidence=f"they can grow to {size(data)}", remedy=soon)
+        reason = "Shardlift cannot determine whether there is enough disk space for the rollback data"
+        return warns(node.name, reason=reason, evidence=f"it can grow to {size(data)}", remedy=soon)
     marks = (free_at_flood_stage, free_at_high, free_at_low)
     flood, high, low = ((mark(settings, total) or 0) if thresholds_enabled(settings) else 0 for mark in marks)
-    evidence = f"they can grow to {size(data)}, and {size(free)} of {size(total)} are free"
+    evidence = f"it can grow to {size(data)}, and {size(free)} of {size(total)} are free"
     if free - data > max(flood, high, low):
         return None
     if free - data > flood:
-        reason = "the kept files can take the disk above a watermark, where the node takes no more shard copies"
+        reason = "the rollback data can push the disk above a watermark, so that the node accepts no more shards"
     elif free > high:
-        reason = "the kept files can fill the disk until the engine refuses writes"
+        reason = "the rollback data can fill the disk until the engine blocks writes"
     else:
         return blocks(
             node.name,
-            reason="the disk is above the high watermark, and with the kept files the engine would soon refuse writes",
+            reason="the disk is above the high watermark, and with the rollback data the engine would soon block "
+            "writes",
             evidence=evidence,
-            remedy="enlarge the disk; or, if it is large enough, raise the watermarks; or delete indices that nobody "
-            "needs",
+            remedy="enlarge the disk; or, if it is large enough, raise the watermarks; or delete unneeded indices",
         )
     return warns(node.name, reason=reason, evidence=evidence, remedy=advise("{}; or enlarge the disk first", soon))

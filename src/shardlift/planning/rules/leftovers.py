@@ -53,22 +53,22 @@ def foreign_excludes(rule_input: RuleInput) -> Iterator[ForeignExclude]:
 
 
 def no_leftover_excludes(rule_input: RuleInput) -> Iterator[Finding]:
-    """No allocation exclusion of another client matches a node.
+    """No allocation exclusion from another client matches a node.
 
-    Two evacuations at once can leave copies without a place. Shardlift never removes the exclusions of others.
+    Two concurrent evacuations can leave shards unassigned. Shardlift never removes exclusions that it did not set.
     """
     for exclude in foreign_excludes(rule_input):
         yield blocks(
             reason="another operation has excluded nodes from shard allocation",
-            evidence=f"{exclude.key} holds {some(exclude.words)}",
-            remedy=f"once the operation that set it is over, {exclude.removal}",
+            evidence=f"{exclude.key} contains {some(exclude.words)}",
+            remedy=f"when the operation that set it has finished, {exclude.removal}",
         )
 
 
 def voting_exclusions_clean(rule_input: RuleInput) -> Iterator[Finding]:
-    """Only Shardlift's own voting exclusions are in force.
+    """There are no voting exclusions other than Shardlift's own.
 
-    An exclusion lowers the number of votes, so the next stop could leave the cluster without a master.
+    An exclusion reduces the number of votes, so the next stop could leave the cluster without a master.
     """
     voting = rule_input.seen.voting
     if voting is not None and voting.excluded_names - rule_input.own_tokens:
@@ -76,7 +76,7 @@ def voting_exclusions_clean(rule_input: RuleInput) -> Iterator[Finding]:
             reason="another operation has excluded nodes from voting",
             evidence=f"excluded: {some(sorted(voting.excluded_names - rule_input.own_tokens))}",
             remedy=advise(
-                "once that operation is over, {}",
+                "when that operation has finished, {}",
                 request("DELETE _cluster/voting_config_exclusions?wait_for_removal=false"),
             ),
         )
@@ -85,8 +85,8 @@ def voting_exclusions_clean(rule_input: RuleInput) -> Iterator[Finding]:
 def bootstrap_over(rule_input: RuleInput) -> Iterator[Finding]:
     """Warns if a node of an adopted cluster still has `cluster.initial_master_nodes` or its OpenSearch equivalent.
 
-    If that node ever starts with an empty data folder, it can form a cluster of its own. To remove the line needs no
-    restart.
+    If that node ever starts with an empty data directory, it can form a separate cluster. Removing the line does not
+    require a restart.
     """
     ready = rule_input.seen.readiness
     if ready is None or not rule_input.operated:
@@ -94,19 +94,21 @@ def bootstrap_over(rule_input: RuleInput) -> Iterator[Finding]:
     found = {host.node: key for host in ready.hosts for key in _BOOTSTRAP & host.settings.keys()}
     if found:
         in_container = found.keys() & ready.containers
-        place = "the environment or settings file of each container" if in_container else "each settings file"
+        place = (
+            "each container's environment or configuration file" if in_container else "each node's configuration file"
+        )
         yield warns(
             some(list(found)),
-            reason="if such a node ever loses its data folder, it forms a new cluster of its own",
-            evidence=f"{min(found.values())} is still set",
-            remedy=f"remove the setting from {place}; it is only for the first start of a new cluster",
+            reason=f"{min(found.values())} is still set",
+            evidence="a node that loses its data directory would form a separate cluster",
+            remedy=f"remove the setting from {place}; it is only needed to bootstrap a new cluster",
         )
 
 
 def allocation_enabled(rule_input: RuleInput) -> Iterator[Finding]:
     """Shard allocation is enabled for the cluster and for each index.
 
-    Otherwise copies neither leave an evacuated node nor return to a restarted one. Manual restarts often leave this
+    Otherwise shards can neither leave an evacuated node nor return to a restarted one. Manual restarts often leave this
     setting behind.
     """
     settings = rule_input.seen.settings
@@ -123,16 +125,18 @@ def allocation_enabled(rule_input: RuleInput) -> Iterator[Finding]:
         if own.lower() != "all":
             yield blocks(
                 index.name,
-                reason="shard allocation is restricted for this index, so its copies would not return",
+                reason="shard allocation is restricted for this index, so its copies would stay unassigned after a "
+                "restart",
                 evidence=f"{_INDEX_ENABLE} is {own!r}",
                 remedy=put_index(index.name, _INDEX_ENABLE, None),
             )
 
 
 def cluster_writable(rule_input: RuleInput) -> Iterator[Finding]:
-    """The cluster has no read-only block, and is not moving to a remote store.
+    """The cluster has no read-only block, and is not migrating to a remote store.
 
-    With a block, the engine refuses changes of settings. During the move, it accepts no node of a newer version.
+    With a block, the engine rejects settings updates. During the migration, it does not accept nodes of a newer
+    version.
     """
     settings = rule_input.seen.settings
     for key in READ_ONLY:
@@ -140,15 +144,15 @@ def cluster_writable(rule_input: RuleInput) -> Iterator[Finding]:
             # With a block, the engine accepts only a request that has exactly one setting.
             layers = [name for name in ("transient", "persistent") if key in settings.layer(name)]
             yield blocks(
-                reason="the cluster refuses every change of settings, also those of Shardlift",
+                reason="the cluster is read-only, and rejects all settings updates",
                 evidence=f"{key} is true",
                 remedy=" and ".join(put_settings(name, key, None) for name in layers or ["persistent"]),
             )
     if settings.effective(_STORE_MODE) == "mixed" and rule_input.kind is TaskKind.UPGRADING:
         yield blocks(
-            reason="while indices move to a remote store, the cluster accepts no node of a newer version",
+            reason="indices are migrating to a remote store, so the cluster does not accept nodes of a newer version",
             evidence=f"{_STORE_MODE} is mixed",
-            remedy=advise("finish the move, then {}", change_settings(settings, {_STORE_MODE: "strict"})),
+            remedy=advise("finish the migration, then {}", change_settings(settings, {_STORE_MODE: "strict"})),
         )
 
 

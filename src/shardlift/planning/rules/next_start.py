@@ -15,13 +15,13 @@ _CLOCK_S = 60
 
 
 def node_can_start(rule_input: RuleInput) -> Iterator[Finding]:
-    """With access to the hosts: each node that stops can start again.
+    """With host access: each node to be stopped can start again.
 
-    It blocks if the unit finds no password for the keystore, or if a reboot would remove a variable that only
-    `systemctl set-environment` has. It warns of a password on tmpfs before a reboot. Before a restart or a replacement,
-    it also blocks for a masked unit and an expired transport certificate. There it warns of files that have changed
-    since the last start, of a host that does not answer, and of what `hosts_ready` says about the host. The rule only
-    warns if your script or a command of the unit could remove the cause before the start.
+    The rule blocks if the unit has no keystore password, or if a reboot would clear a variable that was only set with
+    `systemctl set-environment`. Before a reboot, it warns about a password file on tmpfs. Before a restart or a
+    replacement, it also blocks for a masked unit or an expired transport certificate. In those cases, it warns about
+    files that have changed since the last start, an unreachable host, and the host findings of `hosts_ready`. The rule
+    only warns if your script or a command in the unit could fix the cause before the start.
 
     It also blocks a task that empties a node if a file system is mounted inside the engine's data, or the host agent is
     too old. Before an upgrade with a canary, that is a warning, because only a rejection empties the node.
@@ -34,9 +34,9 @@ def node_can_start(rule_input: RuleInput) -> Iterator[Finding]:
         if host.unasked:
             yield warns(
                 name,
-                reason="nobody knows whether the node can start again, because Shardlift cannot ask its host",
+                reason="Shardlift cannot query the host, so it cannot verify that the node will start again",
                 evidence=host.unasked,
-                remedy="remove this cause and check again: the task needs that host, too",
+                remedy="fix the cause and check again, because the task also needs that host",
             )
             continue
         yield from _password_found(name, host, rule_input)
@@ -46,9 +46,9 @@ def node_can_start(rule_input: RuleInput) -> Iterator[Finding]:
         if host.untried:
             yield warns(
                 name,
-                reason="files have changed since the node's last start, so no start has tried them",
+                reason="configuration files have changed since the node last started",
                 evidence=some(host.untried),
-                remedy="check them first: if one has a mistake, the node stays down until you correct it",
+                remedy="check them first: if one is invalid, the node stays down until you fix it",
             )
 
 
@@ -67,16 +67,14 @@ def _password_found(name: str, host: HostReport, rule_input: RuleInput) -> Itera
     source, needed = host.password, host.keystore == "password"
     variable = f"{'OPENSEARCH' if rule_input.image.engine is EngineKind.OPENSEARCH else 'ES'}_KEYSTORE_PASSPHRASE_FILE"
     edit = command("sudo systemctl edit {}", host.unit or "UNIT")
-    in_unit = advise(
-        "name a file with the password in the unit: `{}`, then [Service] Environment={}=FILE", edit, variable
-    )
+    in_unit = advise("set a password file in the unit: `{}`, then [Service] Environment={}=FILE", edit, variable)
     forgotten = rule_input.reboots and source.named_by == "manager"
     certain = source.certain and not host.scripted
     report, outcome = (blocks, "cannot") if certain else (warns, "may not")
     if needed and not source.named_by:
         yield report(
             name,
-            reason=f"the node {outcome} start again: its keystore has a password, and its unit names none",
+            reason=f"the node {outcome} start again: its keystore has a password, but its unit does not provide one",
             evidence=f"{variable} is not set",
             remedy=in_unit,
         )
@@ -84,23 +82,24 @@ def _password_found(name: str, host: HostReport, rule_input: RuleInput) -> Itera
         if needed:
             yield report(
                 name,
-                reason=f"the node {outcome} start after the reboot, which removes the password of its keystore",
-                evidence=f"only `systemctl set-environment` has {variable if source.file else 'KEYSTORE_PASSWORD'}",
+                reason=f"the node {outcome} start after the reboot, which clears its keystore password",
+                evidence=f"{variable if source.file else 'KEYSTORE_PASSWORD'} is only set with `systemctl "
+                "set-environment`",
                 remedy=in_unit,
             )
     elif source.missing:
         yield report(
             name,
-            reason=f"the node {outcome} start again: it cannot read the file with the password of its keystore",
-            evidence=f"{variable} names {source.file}",
-            remedy="put the file back, and let the engine's user read it",
+            reason=f"the node {outcome} start again: it cannot read its keystore password file",
+            evidence=f"{variable} points to {source.file}",
+            remedy="restore the file, and make it readable by the engine's user",
         )
     elif source.volatile and rule_input.reboots:
         yield warns(
             name,
-            reason="the reboot removes the file with the password of the keystore, and the node needs it to start",
+            reason="the reboot deletes the keystore password file, which the node needs to start",
             evidence=f"{source.file} is on tmpfs",
-            remedy="move the file to a disk, unless a program of yours writes it at each boot",
+            remedy="move the file to persistent storage, unless it is recreated at every boot",
         )
 
 
@@ -130,25 +129,25 @@ def host_quiet(name: str, host: HostReport, rule_input: RuleInput) -> Iterator[F
     if host.interferes:
         yield warns(
             name,
-            reason="other programs could restart the engine, upgrade it or rewrite its files meanwhile",
+            reason="other programs could restart the engine, upgrade it or rewrite its files during the task",
             evidence=", ".join(host.interferes),
             remedy=f"stop them during the {'upgrade' if upgrades else 'task'}",
         )
     if abs(host.ahead_s) > _CLOCK_S:
         yield warns(
             name,
-            reason="the clock of the host is wrong, or that of Shardlift",
+            reason="the clocks of the host and Shardlift disagree",
             evidence=f"they differ by {abs(host.ahead_s) / 60:.0f} minutes; the host is "
             f"{'ahead' if host.ahead_s > 0 else 'behind'}",
-            remedy="correct it, or nodes may refuse each other's certificates: `timedatectl` shows whether it is "
-            "synchronized",
+            remedy="synchronize the clock, or nodes may reject each other's certificates; `timedatectl` shows its "
+            "status",
         )
     for file, end_s in host.certificates:
         if end_s is not None and end_s - now_s < _CERTIFICATE_S:
             needed = upgrades or (file in host.transport_certificates and not host.scripted)
             yield (blocks if end_s < now_s and needed else warns)(
                 name,
-                reason="a certificate has expired, so the node may not return after its restart"
+                reason="a certificate has expired, so the node may not rejoin after its restart"
                 if end_s < now_s
                 else "a certificate expires soon",
                 evidence=f"{file}, in {(end_s - now_s) / 86_400:.0f} days",

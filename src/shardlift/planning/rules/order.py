@@ -16,7 +16,7 @@ from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.planning.safety import last_copies
 from shardlift.text.readable import counted, some
 
-_TIER_NAMES = (*TIERS, "data", "without data", "masters alone")
+_TIER_NAMES = (*TIERS, "data", "without data", "dedicated masters")
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,9 +51,9 @@ def _mates(rule_input: RuleInput) -> Iterator[Node]:
 
 
 def unavailable_budget(rule_input: RuleInput) -> Iterator[Finding]:
-    """No more nodes are away at once than the plan allows: one, or its largest batch.
+    """No more nodes are down at the same time than the plan allows: one, or its largest batch.
 
-    A task does not begin with more than one missing node, because then something else is wrong. To repair a missing
+    A task does not start with more than one missing node, because that indicates another problem. Repairing a missing
     node is always allowed.
     """
     out = [node.name for node in rule_input.out]
@@ -70,17 +70,17 @@ def _too_many(rule_input: RuleInput, whom: str, evidence: str) -> Finding:
     smaller = ", or use smaller batches" if rule_input.budget > 1 else ""
     return blocks(
         whom,
-        reason=f"more than {counted(rule_input.budget, 'node')} would be away at once",
+        reason=f"more than {counted(rule_input.budget, 'node')} would be down at the same time",
         evidence=evidence,
-        remedy=f"start the nodes that are away until GET _cat/nodes lists them{smaller}; then try again",
+        remedy=f"start the missing nodes and wait until GET _cat/nodes lists them{smaller}; then try again",
     )
 
 
 def tier_order(rule_input: RuleInput) -> Iterator[Finding]:
     """Colder tiers go first: frozen, cold, warm, hot, other data, no data.
 
-    Policies move data to colder nodes, and a copy cannot go to an older node. Master-eligible nodes follow all others,
-    again by tier. Nodes under repair go first, and the master last.
+    Lifecycle policies move data to colder nodes, and a shard cannot relocate to an older node. Master-eligible nodes
+    follow all others, again by tier. Nodes under repair go first, and the elected master goes last.
     """
     seen = rule_input.seen
     placed = {
@@ -104,11 +104,11 @@ def tier_order(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def one_master_at_a_time(rule_input: RuleInput) -> Iterator[Finding]:
-    """A master-eligible node stops only while all others are in the cluster, and a batch has one of them.
+    """A master-eligible node stops only while all others are in the cluster, and a batch contains at most one.
 
-    Two of 5 or 6 may stop together, and three of 7 or 8, if three electable nodes stay. For that, the voting
+    Two of 5 or 6 may stop together, and three of 7 or 8, if three electable nodes remain. In that case, the voting
     configuration must shrink automatically, no node may run Elasticsearch 6, and `cluster.max_voting_config_exclusions`
-    must allow as many.
+    must be high enough.
     """
     masters = expected_masters(rule_input)
     most = masters_at_once(rule_input, masters)
@@ -119,10 +119,10 @@ def one_master_at_a_time(rule_input: RuleInput) -> Iterator[Finding]:
         if too_many or (missing and any(node.name in masters for node in batch.healthy)):
             yield blocks(
                 str(batch),
-                reason="too many master-eligible nodes would be away at once",
-                evidence=f"{some(mine)} would stop; away already: {some(missing) or 'none'}; "
-                f"of {len(masters)} at most {1 if missing else most} may be away",
-                remedy="start the nodes that are away"
+                reason="too many master-eligible nodes would be down at the same time",
+                evidence=f"{some(mine)} would stop; already down: {some(missing) or 'none'}; at most "
+                f"{1 if missing else most} of {len(masters)} may be down",
+                remedy="start the nodes that are down"
                 + (", or put fewer master-eligible nodes into a batch" if len(mine) > 1 else ""),
             )
 
@@ -130,7 +130,7 @@ def one_master_at_a_time(rule_input: RuleInput) -> Iterator[Finding]:
 def last_old_master(rule_input: RuleInput) -> Iterator[Finding]:
     """The last old master-eligible node waits for all other old nodes.
 
-    Once only newer nodes can be elected, the cluster may refuse an old node that restarts.
+    Once only newer nodes can be elected, the cluster may reject an old node that restarts.
     """
     members = rule_input.seen.members
     target = rule_input.image.engine is EngineKind.OPENSEARCH, rule_input.image.version
@@ -176,9 +176,10 @@ def no_shared_shards(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def tier_stays(rule_input: RuleInput) -> Iterator[Finding]:
-    """No batch has all nodes of a data tier.
+    """No batch contains all nodes of a data tier.
 
-    A tier of one node warns: its data is away during the restart, or must go elsewhere.
+    A tier with one node causes a warning, because its data is unavailable during the restart, or must be relocated to
+    another tier.
     """
     members = rule_input.seen.members
     held: dict[str, set[str]] = {}
@@ -193,7 +194,7 @@ def tier_stays(rule_input: RuleInput) -> Iterator[Finding]:
                 report = warns if len(batch.nodes) == 1 else blocks
                 yield report(
                     str(batch),
-                    reason=f"no node with the role {role} would be running meanwhile",
+                    reason=f"no node with the role {role} would be running at that point",
                     evidence=f"nodes with this role: {some(sorted(held[role]))}",
                     remedy=f"add a node with the role {role}"
                     + (", or put these nodes into different batches" if len(batch.nodes) > 1 else ""),

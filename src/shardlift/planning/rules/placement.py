@@ -27,8 +27,8 @@ def copies_fit(rule_input: RuleInput) -> Iterator[Finding]:
     """With `drain`, all copies of a shard fit on the other nodes: replicas + 1 <= data nodes - 1.
 
     Two copies cannot share a node. A spare node counts. For `auto_expand_replicas`, only the lower bound counts.
-    A replacement and a change of zones have no other strategy, so two copies on the other nodes are enough for them.
-    The engine rebuilds the rest when the node is back.
+    Replacements and zone changes have no other strategy, so two copies on the other nodes are enough for them. The
+    engine rebuilds the rest when the node rejoins.
     """
     room = evacuation_room(rule_input)
     for index in unfitting(rule_input):
@@ -67,8 +67,8 @@ def replicas_needed(index: IndexSeen) -> int:
 def zones_present(rule_input: RuleInput) -> Iterator[Finding]:
     """Each forced awareness value has a data node, or is about to get one.
 
-    Otherwise the copies reserved for that zone stay unassigned. A data node without the attribute takes no copies, and
-    causes a warning.
+    Otherwise the copies reserved for that zone stay unassigned. A data node without the attribute receives no shards,
+    and causes a warning.
     """
     settings = rule_input.seen.settings
     data = [node for node in rule_input.seen.nodes if node.holds_data]
@@ -86,7 +86,7 @@ def zones_present(rule_input: RuleInput) -> Iterator[Finding]:
             left = ",".join(value for value in forced if value in here)
             shorter = change_settings(settings, {key: left}) if left else lift_settings(settings, {key: ""})
             yield blocks(
-                reason=f"awareness reserves copies for a {attribute} without a data node",
+                reason=f"forced awareness reserves shard copies for a {attribute} that has no data node",
                 evidence=f"{key} is {','.join(forced)}; data nodes are in {some(sorted(here)) or 'none'}",
                 remedy=advise("start a data node in {}, or {}", some(missing), shorter),
             )
@@ -94,17 +94,17 @@ def zones_present(rule_input: RuleInput) -> Iterator[Finding]:
         if without:
             yield warns(
                 some(without),
-                reason=f"these data nodes take no copies: the engine spreads shards by {attribute}, and they have none",
+                reason=f"these data nodes receive no shards, because they lack the awareness attribute {attribute}",
                 evidence=f"{AWARENESS}attributes is {settings.effective(AWARENESS + 'attributes')}",
                 remedy=f"set node.attr.{attribute} in their configuration and restart them",
             )
 
 
 def closed_indices_replicated(rule_input: RuleInput) -> Iterator[Finding]:
-    """With `drain`, the routing table has copies of every closed index.
+    """With `drain`, the routing table includes every closed index.
 
-    The engine does not move an index that was closed before Elasticsearch 7.2, so a node with a fresh disk would lose
-    it. Open the index during the task, or upgrade with `in_place`.
+    The engine does not relocate an index that was closed before Elasticsearch 7.2, so it would be lost when its node is
+    emptied. Open the index during the task, or upgrade with `in_place`.
     """
     closed = [index for index in rule_input.seen.indices if index.closed and index.primaries]
     if not (rule_input.strategy.empties or rule_input.unsaved) or not closed:
@@ -114,8 +114,9 @@ def closed_indices_replicated(rule_input: RuleInput) -> Iterator[Finding]:
         if index.name not in routed:
             yield blocks(
                 index.name,
-                reason="the engine does not move this closed index, so its data would be lost with the disk",
-                evidence="the routing table has no copy of it",
+                reason="the engine does not relocate this closed index, so its data would be lost when the node is "
+                "emptied",
+                evidence="it is not in the routing table",
                 remedy=advise(
                     "{} and wait for green{}, or {}",
                     request("POST {}/_open", index.name),
@@ -126,10 +127,10 @@ def closed_indices_replicated(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def shard_limit_room(rule_input: RuleInput) -> Iterator[Finding]:
-    """With one node away, the cluster stays within `cluster.max_shards_per_node`.
+    """The cluster stays within `cluster.max_shards_per_node` while one node is down.
 
-    Above it, no index can be created, so a rollover fails and clients lose writes. Elasticsearch 6.8 only logs
-    this, so there the rule warns, unless the limit would still be exceeded after the upgrade. With `--downtime`, all
+    Above that limit, no index can be created, so rollovers fail and clients lose writes. Elasticsearch 6.8 only logs a
+    message, so there the rule warns, unless the limit would still be exceeded after the upgrade. With `--downtime`, all
     nodes count.
     """
     settings, target, all_nodes = rule_input.seen.settings, rule_input.image, len(expected_data(rule_input))
@@ -155,29 +156,27 @@ def shard_limit_room(rule_input: RuleInput) -> Iterator[Finding]:
         reason=f"{'after the restart' if rule_input.downtime else 'while a node is down'}, the cluster exceeds its "
         "shard limit, and no index can be created",
         evidence=f"{shards} shards of open indices on {nodes} data nodes, {_SHARDS_MAX} is {value}",
-        remedy=advise(
-            "{}, which leaves room for new indices; or add a data node; or delete indices that nobody needs", enough
-        ),
+        remedy=advise("{}, which leaves room for new indices; or add a data node; or delete unneeded indices", enough),
     )
 
 
 def searchable_snapshots(rule_input: RuleInput) -> Iterator[Finding]:
-    """Warns about indices mounted from a snapshot, because each move reads the repository again.
+    """Warns about indices mounted from a snapshot, because each relocation reads from the repository again.
 
-    Every node must reach it. On the way to OpenSearch 3, the rule blocks nodes that have the role `search` beside
-    others, and pure `search` nodes while such indices exist. Upgrade those by hand, with the role `warm`.
+    Every node must be able to reach it. For an upgrade to OpenSearch 3, the rule blocks nodes that combine the role
+    `search` with other roles, and dedicated `search` nodes while such indices exist. Upgrade those manually, with the
+    role `warm`.
     """
     found = [index.name for index in rule_input.seen.indices if index.searchable_snapshot]
     yield from _search_nodes(rule_input, mounted=bool(found))
     if found:
         yield warns(
             some(found),
-            reason=f"{counted(len(found), 'index is', 'indices are')} mounted from snapshots: "
-            "each move reads from the repository",
+            reason=f"{counted(len(found), 'index is', 'indices are')} mounted from snapshots, so each relocation "
+            "reads from the repository",
             evidence="index.store.type is snapshot or remote_snapshot",
             remedy=advise(
-                "check that every node reaches each repository of GET _snapshot: {}",
-                request("POST _snapshot/REPOSITORY/_verify"),
+                "verify each repository that GET _snapshot lists: {}", request("POST _snapshot/REPOSITORY/_verify")
             ),
         )
 
@@ -191,42 +190,42 @@ def _search_nodes(rule_input: RuleInput, *, mounted: bool) -> Iterator[Finding]:
         if len(node.roles) > 1:
             yield blocks(
                 node.name,
-                reason="OpenSearch 3 refuses the role search beside others, so this node would not start",
+                reason="OpenSearch 3 does not allow the role search together with other roles, so this node would "
+                "not start",
                 evidence=f"its roles are {', '.join(sorted(node.roles))}",
-                remedy="take the role search out of node.roles, and restart the node",
+                remedy="remove the role search from node.roles, and restart the node",
             )
         elif mounted:
             report = warns if rule_input.operated else blocks
             yield report(
                 node.name,
-                reason="from OpenSearch 3 on, only nodes with the role warm open indices mounted from snapshots",
+                reason="in OpenSearch 3, only nodes with the role warm can open indices mounted from snapshots",
                 evidence="its role is search",
-                remedy="upgrade by hand (--by-hand), and set node.roles to [ warm ] there before the first start",
+                remedy="upgrade with --by-hand, and set node.roles to [ warm ] on this node before its first start",
             )
 
 
 def dangling_indices(rule_input: RuleInput) -> Iterator[Finding]:
-    """Warns about indices that are on a disk, but not in the cluster (`GET _dangling`).
+    """Warns about indices that are on disk but not in the cluster state (`GET _dangling`).
 
-    An evacuation does not move them, so a node with a fresh disk loses them. Import or delete them.
+    An evacuation does not relocate them, so they are lost when their node is emptied. Import or delete them.
     """
     found = rule_input.seen.dangling
     if found is None:
         yield warns(
-            reason="there may be dangling indices, which evacuated nodes lose",
-            evidence="Elasticsearch before 7.9 cannot list them"
-            if _mute(rule_input)
-            else "GET _dangling did not answer",
-            remedy="search the nodes' logs for 'dangling'; if GET _cat/indices lists all that you expect, go on",
+            reason="there may be dangling indices, which are lost when a node is evacuated",
+            evidence="Elasticsearch before 7.9 cannot list them" if _mute(rule_input) else "GET _dangling failed",
+            remedy="search the node logs for 'dangling'; if GET _cat/indices lists every index you expect, continue",
         )
     elif found:
         yield warns(
             some(list(found)),
-            reason=f"{counted(len(found), 'index is', 'indices are')} on a disk but not in the cluster, and lost "
-            "with an evacuation",
+            reason=f"{counted(len(found), 'index is', 'indices are')} dangling, and would be lost when a node is "
+            "evacuated",
             evidence="GET _dangling lists them",
             remedy=advise(
-                "with each index_uuid of GET _dangling: {} imports the index; or {}, which deletes all its documents",
+                "for each index_uuid in GET _dangling, import the index with {}; or {}, which deletes all its "
+                "documents",
                 request("POST _dangling/UUID?accept_data_loss=true"),
                 request("DELETE _dangling/UUID?accept_data_loss=true"),
             ),

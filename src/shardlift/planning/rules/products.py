@@ -23,8 +23,8 @@ _GRAYLOG_ELASTICSEARCH = Version(7, 10, 2)
 def wazuh_supported(rule_input: RuleInput) -> Iterator[Finding]:
     """Warns if the nodes are Wazuh indexers, or if Wazuh writes to the cluster and the major version changes.
 
-    Each release of the indexer contains one release of OpenSearch, and Wazuh's server, indexer and dashboard must have
-    the same version. There is no upgrade from Wazuh 4 to 5, which contains OpenSearch 3. See `shardlift docs
+    Each indexer release contains one OpenSearch release, and the Wazuh server, indexer and dashboard must have the same
+    version. There is no upgrade from Wazuh 4 to 5, which contains OpenSearch 3. See `shardlift docs
     clusters#wazuh-and-graylog`.
     """
     seen, target = rule_input.seen, rule_input.image
@@ -32,25 +32,28 @@ def wazuh_supported(rule_input: RuleInput) -> Iterator[Finding]:
     alerts = [index.name for index in seen.indices if index.name.startswith(_WAZUH_INDEX)]
     if any(node.version < _OPENSEARCH_3 <= target.version for node in indexers):
         yield warns(
-            reason=f"Wazuh offers no upgrade to {target.reference}: the package of Wazuh 5 refuses to replace Wazuh 4",
+            reason=f"Wazuh has no upgrade to {target.reference}: the Wazuh 5 package cannot replace Wazuh 4",
             evidence=f"{some([node.name for node in indexers])} run from {indexers[0].home}",
-            remedy=f"choose the OpenSearch of a newer Wazuh 4, or install Wazuh 5 as a new cluster: {_WAZUH_VERSIONS}",
+            remedy="choose the OpenSearch version of a newer Wazuh 4 release, or install Wazuh 5 as a new cluster: "
+            f"{_WAZUH_VERSIONS}",
         )
     elif indexers:
         yield _only_as_a_whole(rule_input, WAZUH, "server and dashboard")
     elif alerts and any((one.engine, one.version.major) != (target.engine, target.version.major) for one in seen.nodes):
         yield warns(
-            reason="Wazuh uses the cluster, and its makers support only their own indexer",
+            reason="Wazuh uses this cluster, and officially supports only its own indexer",
             evidence=some(alerts),
-            remedy=f"first try Wazuh's server, Filebeat and dashboard with {target.reference}: {_WAZUH_VERSIONS}",
+            remedy=f"first test the Wazuh server, Filebeat and the dashboard with {target.reference}: "
+            f"{_WAZUH_VERSIONS}",
         )
 
 
 def graylog_supported(rule_input: RuleInput) -> Iterator[Finding]:
-    """Warns if the nodes are Data Nodes of Graylog, or if Graylog uses the cluster and the minor version changes.
+    """Warns if the nodes are Graylog Data Nodes, or if Graylog uses the cluster and the minor version changes.
 
-    Each release of Graylog supports only the releases in its table, and no Elasticsearch after 7.10.2. Graylog 7.0 and
-    older do not start with OpenSearch 3. The cluster does not show which Graylog you run, so the rule never blocks.
+    Each Graylog release supports only the versions in its compatibility matrix, and no Elasticsearch after 7.10.2.
+    Graylog 7.0 and earlier do not start with OpenSearch 3. The cluster does not reveal the Graylog version, so the rule
+    never blocks.
     """
     seen, target = rule_input.seen, rule_input.image
     if any(product_at(node.home) is DATA_NODE for node in seen.nodes):
@@ -62,9 +65,9 @@ def graylog_supported(rule_input: RuleInput) -> Iterator[Finding]:
     line = target.engine, target.version.major, target.version.minor
     if signs and any((node.engine, node.version.major, node.version.minor) != line for node in seen.nodes):
         yield warns(
-            reason=f"Graylog uses the cluster, and {_graylog_says(target)}",
+            reason=f"Graylog uses this cluster, and {_graylog_says(target)}",
             evidence=some(signs),
-            remedy=f"go only to a release that the table lists for your Graylog: {_GRAYLOG_VERSIONS}",
+            remedy=f"choose a version that the compatibility matrix lists for your Graylog: {_GRAYLOG_VERSIONS}",
         )
 
 
@@ -80,9 +83,8 @@ def _graylog_says(target: Image) -> str:
 def _only_as_a_whole(rule_input: RuleInput, product: Product, others: str) -> Finding:
     nodes = [node for node in rule_input.seen.nodes if product_at(node.home) is product]
     return warns(
-        reason=f"the engine is a part of {product.name}, and {product.maker} supports only the release that comes "
-        "with it",
+        reason=f"the engine is part of {product.name}, and {product.maker} supports only the bundled version",
         evidence=f"{some([node.name for node in nodes])} run from {nodes[0].home}",
-        remedy=f"make sure that your next release of {product.package} contains {rule_input.image.reference}, and "
-        f"give {product.maker}'s {others} the same version: {product.guide}",
+        remedy=f"make sure that your next {product.package} release contains {rule_input.image.reference}, and "
+        f"upgrade the {product.maker} {others} to the same version: {product.guide}",
     )

@@ -30,10 +30,10 @@ _FIRST_AFTER_XPACK_PREFIX = 7
 
 
 def known_faults(rule_input: RuleInput) -> Iterator[Finding]:
-    """The target has no known fault that concerns this cluster.
+    """The target version has no known issue that affects this cluster.
 
-    A fault blocks if requests fail or nodes cannot join while both releases run; others warn. The finding names its
-    source and a better path, from `releases/known_faults.toml`.
+    An issue blocks if requests fail or nodes cannot join while both versions are running. Other issues are warnings.
+    The finding gives the source and a safer upgrade path, from `releases/known_faults.toml`.
     """
     image, nodes = rule_input.image, rule_input.seen.nodes
     running = {(node.engine, node.version) for node in nodes}
@@ -45,7 +45,7 @@ def known_faults(rule_input: RuleInput) -> Iterator[Finding]:
         if fault.concerns(running, has):
             report = blocks if fault.blocks else warns
             yield report(
-                reason=f"an upgrade to {image.reference} has a known fault: {fault.what}",
+                reason=f"upgrading to {image.reference} has a known issue: {fault.what}",
                 evidence=fault.source,
                 remedy=fault.better,
             )
@@ -75,10 +75,10 @@ def _in_force(rule_input: RuleInput, key: str, value: str) -> bool:
 
 
 def deprecations_resolved(rule_input: RuleInput) -> Iterator[Finding]:
-    """Elasticsearch's own check for the next major version (`GET _migration/deprecations`) finds nothing.
+    """The Elasticsearch deprecation API (`GET _migration/deprecations`) reports nothing for the next major version.
 
-    A `critical` finding blocks, unless the upgrade itself resolves it. Others warn, and so does a refused call. Old
-    indices are left to `index_compatible`.
+    A `critical` deprecation blocks, unless the upgrade itself resolves it. Other deprecations are warnings, and so is a
+    rejected request. Old indices are covered by `index_compatible`.
     """
     ready, target = rule_input.seen.readiness, rule_input.image
     running = {(node.engine, node.version.major + 1) for node in rule_input.seen.nodes}
@@ -88,11 +88,11 @@ def deprecations_resolved(rule_input: RuleInput) -> Iterator[Finding]:
         return
     if ready.deprecations is None:
         yield warns(
-            reason="nobody knows whether the cluster uses something that the target has removed",
-            evidence=ready.unread.get(_DEPRECATIONS, f"GET {_DEPRECATIONS} did not answer"),
+            reason="Shardlift cannot determine whether the cluster uses features that the target version has removed",
+            evidence=ready.unread.get(_DEPRECATIONS, f"GET {_DEPRECATIONS} failed"),
             remedy=advise(
-                "read the breaking changes of Elasticsearch {}; if the login lacks a privilege, `shardlift cluster "
-                "role elasticsearch` prints a role that has it",
+                "read the breaking changes in Elasticsearch {}; if the account lacks a privilege, `shardlift "
+                "cluster role elasticsearch` prints a role that has it",
                 target.version.major,
             ),
         )
@@ -124,7 +124,10 @@ def _resolution(rule_input: RuleInput, found: list[Deprecation]) -> str:
     if one.settings and one.group == "index_settings":
         alike = [other.subject for other in found if other.settings == one.settings]
         return change_indices(alike, dict.fromkeys(one.settings))
-    return f"follow {one.url or 'the breaking changes of the target'}; then {_listing(rule_input)} no longer lists it"
+    return (
+        f"follow {one.url or 'the breaking changes of the target version'}, and verify that {_listing(rule_input)} "
+        "no longer lists it"
+    )
 
 
 def _listing(rule_input: RuleInput) -> str:
@@ -133,11 +136,11 @@ def _listing(rule_input: RuleInput) -> str:
 
 
 def security_documents_current(rule_input: RuleInput) -> Iterator[Finding]:
-    """OpenSearch 3 can read the users and roles of the security plugin.
+    """OpenSearch 3 can read the security plugin's users and roles.
 
-    With the format of Open Distro 0.x, nobody could log in. `POST _plugins/_security/api/migrate` converts them, but
-    deletes their index first, so save them before. Only an administrator may check the format. Other accounts get a
-    warning with the request to send, unless OpenSearch 2 created the security index.
+    With the Open Distro 0.x format, nobody could log in. `POST _plugins/_security/api/migrate` converts them, but
+    deletes their index first, so back them up. Only an administrator can check the format. Other accounts get a warning
+    with the request to send, unless OpenSearch 2 created the security index.
     """
     ready, target = rule_input.seen.readiness, rule_input.image
     if ready is None or target.engine is not EngineKind.OPENSEARCH or target.version.major < _OPENSEARCH_3:
@@ -146,20 +149,20 @@ def security_documents_current(rule_input: RuleInput) -> Iterator[Finding]:
         return
     if ready.old_security:
         yield blocks(
-            reason="the documents of the security plugin have an old format that the target cannot read",
-            evidence=f"GET {_SECURITY} says that they can be migrated",
+            reason="the security configuration is in an old format that the target version cannot read",
+            evidence=f"GET {_SECURITY} reports that it can be migrated",
             remedy=advise(
-                "save them with the option -backup of securityadmin.sh. Then, as an administrator, {}, which "
-                "deletes the index of users and roles and writes it anew; if that fails, only the saved files have "
-                "them",
+                "back it up with the -backup option of securityadmin.sh. Then, as an administrator, {}, which "
+                "deletes the security index and recreates it; if that fails, the backup is the only copy of your "
+                "users and roles",
                 request("POST _plugins/_security/api/migrate"),
             ),
         )
     elif _SECURITY in ready.unread and not _has_recent_security_index(rule_input):
         yield warns(
-            reason="nobody knows whether the target can read the documents of the security plugin",
+            reason="Shardlift cannot determine whether the target version can read the security configuration",
             evidence=ready.unread[_SECURITY],
-            remedy=f'as an administrator, GET {_SECURITY}: the answer must be "already migrated"',
+            remedy=f'as an administrator, send GET {_SECURITY}: the response must be "already migrated"',
         )
 
 
@@ -174,11 +177,11 @@ def _has_recent_security_index(rule_input: RuleInput) -> bool:
 
 
 def clients_supported(rule_input: RuleInput) -> Iterator[Finding]:
-    """No client is too old for the target.
+    """No client is too old for the target version.
 
-    The rule blocks OpenSearch 3 while `compatibility.override_main_response_version` is true, for the cluster or in a
-    node's file. Before a new major version of Elasticsearch, it warns about Beats, Logstash, Kibana and clients that
-    are two majors older. It sees only the recent clients of the node that it asks.
+    The rule blocks OpenSearch 3 while `compatibility.override_main_response_version` is true, as a cluster setting or
+    in a node's file. Before a new major version of Elasticsearch, it warns about Beats, Logstash, Kibana and clients
+    that are two major versions older. It sees only the recent clients of the node that it queries.
     """
     ready, target, settings = rule_input.seen.readiness, rule_input.image, rule_input.seen.settings
     if removed_in(OVERRIDE, target.engine, target.version) and _in_force(rule_input, OVERRIDE, "true"):
@@ -186,13 +189,13 @@ def clients_supported(rule_input: RuleInput) -> Iterator[Finding]:
         stored = OVERRIDE in settings.transient or OVERRIDE in settings.persistent
         steps = [removal(settings, [OVERRIDE])] if stored else []
         if nodes or not stored:
-            steps.append("remove the line from opensearch.yml, restart those nodes one by one")
+            steps.append("remove the line from opensearch.yml, restart those nodes one at a time")
         yield blocks(
-            reason="old clients may need the version 7.10.2, which the target no longer reports",
-            evidence=f"{OVERRIDE} is true" + (f" in the file of {some(nodes)}" if nodes else ""),
+            reason="old clients may require version 7.10.2, which the target version no longer reports",
+            evidence=f"{OVERRIDE} is true" + (f" in the configuration of {some(nodes)}" if nodes else ""),
             remedy=advise(
-                "replace Beats, Logstash and clients that are made for Elasticsearch; then {} and check that all of"
-                " them still work",
+                "replace Beats, Logstash and clients that are built for Elasticsearch; then {} and check that they "
+                "all still work",
                 join_remedies(", ", steps),
             ),
         )
@@ -205,18 +208,18 @@ def clients_supported(rule_input: RuleInput) -> Iterator[Finding]:
     )
     if old:
         yield warns(
-            reason=f"programs that use the cluster are too old for Elasticsearch {target.version.major}",
+            reason=f"some clients are too old for Elasticsearch {target.version.major}",
             evidence=some(old),
-            remedy=f"upgrade them to the newest release of line {target.version.major - 1} first; "
-            "GET _nodes/stats/http lists the clients of each node",
+            remedy=f"upgrade them to the latest {target.version.major - 1}.x release first; GET _nodes/stats/http "
+            "lists each node's clients",
         )
 
 
 def own_java_fits(rule_input: RuleInput) -> Iterator[Finding]:
-    """Warns if a node uses a Java of your choice on which the target does not run.
+    """Warns if a node uses a custom JVM that the target version does not support.
 
-    A variable such as `OPENSEARCH_JAVA_HOME` wins over the Java of the package. Remove it from `/etc/default` or
-    `/etc/sysconfig`, or point it to a newer Java. The rule applies to adopted clusters.
+    A variable such as `OPENSEARCH_JAVA_HOME` overrides the bundled JVM. Remove it from `/etc/default` or
+    `/etc/sysconfig`, or point it to a newer JVM. The rule applies to adopted clusters.
     """
     ready, target = rule_input.seen.readiness, rule_input.image
     if ready is None or not rule_input.operated:
@@ -228,10 +231,10 @@ def own_java_fits(rule_input: RuleInput) -> Iterator[Finding]:
     if nodes:
         variable = "OPENSEARCH_JAVA_HOME" if target.engine is EngineKind.OPENSEARCH else "ES_JAVA_HOME"
         yield warns(
-            reason=f"{target.reference} needs Java {target.java}, and these nodes do not use the engine's own Java",
+            reason=f"{target.reference} requires Java {target.java}, and these nodes do not use the bundled JVM",
             evidence=some(nodes),
-            remedy=f"before you start the new version on them, remove {variable} and JAVA_HOME from the environment of "
-            "the service, or let them name such a Java",
+            remedy=f"before you start the new version on them, remove {variable} and JAVA_HOME from the service's "
+            "environment, or point them to a supported JVM",
             tag=FindingTag.NODE_WOULD_NOT_START,
         )
 
@@ -241,12 +244,12 @@ def _needs_other_java(host: HostSeen, target: Image) -> bool:
 
 
 def jvm_options_fit(rule_input: RuleInput) -> Iterator[Finding]:
-    """Warns if the target does not start with an old `jvm.options`, on hosts that Shardlift does not change itself.
+    """Warns if the target version does not start with an old `jvm.options`, on hosts that Shardlift does not modify.
 
-    Packages keep an edited file. OpenSearch 3 refuses that of earlier releases, and Java 15 the collector CMS. The REST
-    API does not show edits, so the rule never blocks. The line that `--by-hand` prints repairs the file. Otherwise move
-    your own lines to `jvm.options.d`, and take the vendor's new file. A container needs nothing, unless you mount the
-    file.
+    Package managers keep an edited file. OpenSearch 3 rejects the file of earlier releases, and Java 15 rejects the CMS
+    collector. The REST API does not show edits, so the rule never blocks. The command that `--by-hand` prints repairs
+    the file. Otherwise, move your own lines to `jvm.options.d`, and use the vendor's new file. Containers are only
+    affected if you mount the file.
     """
     ready, target, members = rule_input.seen.readiness, rule_input.image, rule_input.seen.members
     if ready is None or rule_input.translates:
@@ -264,21 +267,20 @@ def jvm_options_fit(rule_input: RuleInput) -> Iterator[Finding]:
         if nodes:
             yield warns(
                 some(nodes),
-                reason=f"{release_name(target.reference)} does not start if these nodes keep their jvm.options: "
-                f"{old.what}",
+                reason=f"{release_name(target.reference)} will not start with these nodes' old jvm.options: {old.what}",
                 evidence=old.source,
-                remedy="move your own lines, such as -Xms and -Xmx, to a file in jvm.options.d; when you install the "
-                "new version, take its jvm.options. Over SSH, Shardlift changes the file for you",
+                remedy="move your own lines, such as -Xms and -Xmx, to a file in jvm.options.d, and use the new "
+                "version's jvm.options. With SSH access, Shardlift updates the file for you",
                 tag=FindingTag.NODE_WOULD_NOT_START,
             )
 
 
 def certificates_valid(rule_input: RuleInput) -> Iterator[Finding]:
-    """The certificates of the node that answered, and those at all URLs of the cluster, are valid for 14 more days.
+    """The certificates of the responding node, and those at all cluster URLs, are valid for at least 14 more days.
 
     A running node keeps its connections, but cannot rejoin with an expired certificate. The rule warns, and blocks an
-    upgrade from one day before the end. About a URL it only warns, because a proxy may answer there. Only Elasticsearch
-    lists the certificates between its nodes; check those of OpenSearch and of the other nodes yourself.
+    upgrade from one day before expiry. For a URL, it only warns, because the certificate may belong to a proxy. Only
+    Elasticsearch lists transport certificates; check those of OpenSearch and of the other nodes manually.
     """
     ready, at = rule_input.seen.readiness, rule_input.seen.at
     if ready is None:
@@ -287,25 +289,26 @@ def certificates_valid(rule_input: RuleInput) -> Iterator[Finding]:
         if end - at < _EXPIRES_SOON:
             report = blocks if end - at < _EXPIRES_NOW and rule_input.kind is TaskKind.UPGRADING else warns
             yield report(
-                reason="a node's certificate expires, and without a valid one the node cannot return after its restart",
+                reason="a node certificate is about to expire, and the node cannot rejoin without a valid one",
                 evidence=f"{path} is valid until {end:%Y-%m-%d %H:%M} UTC",
-                remedy="renew the certificates of all nodes; GET _ssl/certificates shows those of one node",
+                remedy="renew the certificates on all nodes; GET _ssl/certificates shows those of one node",
             )
     listed = set(ready.expiry.values())
     for end in sorted({end for end in ready.served.values() if end - at < _EXPIRES_SOON} - listed):
         urls = sorted(url for url, its_end in ready.served.items() if its_end == end)
         yield warns(
-            reason="a certificate expires; then clients and Shardlift refuse it, and a node that has it cannot rejoin",
+            reason="a certificate is about to expire; clients and Shardlift will then reject it, and a node that "
+            "uses it cannot rejoin",
             evidence=f"the certificate at {some(urls)} is valid until {end:%Y-%m-%d %H:%M} UTC",
-            remedy="renew it first, and look at the certificates that the nodes use among themselves",
+            remedy="renew it first, and also check the transport certificates",
         )
 
 
 def others_in_order(rule_input: RuleInput) -> Iterator[Finding]:
-    """Warns about monitoring clusters, remote clusters, and before a new major version Kibana or Dashboards.
+    """Warns about monitoring clusters and remote clusters, and about Kibana or Dashboards before a major upgrade.
 
     Upgrade remote clusters first, and a follower before its leader. Stop Kibana or Dashboards before the upgrade, and
-    start only the new version: two versions overwrite each other's saved objects.
+    start only the new version, because two versions overwrite each other's saved objects.
     """
     seen, target = rule_input.seen, rule_input.image
     if seen.readiness is None:
@@ -315,7 +318,7 @@ def others_in_order(rule_input: RuleInput) -> Iterator[Finding]:
         (node.engine, node.version.major) != (target.engine, target.version.major) for node in seen.nodes
     ):
         yield warns(
-            reason="Kibana or OpenSearch Dashboards uses the cluster, and instances of two versions lose changes",
+            reason="Kibana or OpenSearch Dashboards uses this cluster, and running two versions of it loses changes",
             evidence=some(dashboards),
             remedy="stop all its instances before the upgrade; after the last node, start only the new version",
         )
@@ -323,7 +326,7 @@ def others_in_order(rule_input: RuleInput) -> Iterator[Finding]:
     keys = {*seen.settings.persistent, *seen.settings.transient, *files}
     if any(map(_is_monitored, keys)):
         yield warns(
-            reason="the cluster sends its figures to a monitoring cluster, which must not be older",
+            reason="the cluster sends metrics to a monitoring cluster, which must not run an older version",
             evidence=min(filter(_is_monitored, keys)),
             remedy="upgrade the monitoring cluster first",
         )
@@ -331,10 +334,10 @@ def others_in_order(rule_input: RuleInput) -> Iterator[Finding]:
     line = target.engine, target.version.major, target.version.minor
     if remotes and any((node.engine, node.version.major, node.version.minor) != line for node in seen.nodes):
         yield warns(
-            reason="the cluster uses remote clusters, so the order of their upgrades matters",
+            reason="the cluster has remote clusters, so the upgrade order matters",
             evidence=some(sorted(remotes)),
-            remedy="for searches, upgrade the remote clusters first; for replication, the cluster that follows; "
-            "GET _remote/info lists them",
+            remedy="for cross-cluster search, upgrade the remote clusters first; for replication, upgrade the "
+            "follower first; GET _remote/info lists them",
         )
 
 

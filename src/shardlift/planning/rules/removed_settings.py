@@ -20,12 +20,12 @@ _OPENSEARCH_2 = 2
 
 
 def no_removed_settings(rule_input: RuleInput) -> Iterator[Finding]:
-    """The target knows all settings of templates, indices, and files that Shardlift does not translate.
+    """The target version supports all settings in templates, indices, and files that Shardlift does not translate.
 
-    The rule blocks for a template of yours, because the engine would refuse its next index, often days later. It also
-    blocks for an index on the way to OpenSearch, because upgraded nodes refuse its copies: only a restart of the whole
-    cluster archives the setting. And it blocks if Shardlift would have to remove a line that protects the node.
-    Otherwise it warns; you can change a file only together with the version.
+    The rule blocks for one of your templates, because the engine would reject its next index, often days later. It also
+    blocks for an index when upgrading to OpenSearch, because upgraded nodes reject its shards, and only a full-cluster
+    restart archives the setting. It blocks if Shardlift would have to remove a line that protects the node. Otherwise
+    it warns, because a file can only be changed together with the version.
     """
     ready = rule_input.seen.readiness
     if ready is None:
@@ -34,11 +34,11 @@ def no_removed_settings(rule_input: RuleInput) -> Iterator[Finding]:
     for key, paths, removed in _removed(rule_input, templates):
         report = warns if removed.usual else blocks
         yield report(
-            reason=f"{rule_input.image.reference} refuses to create indices from templates with a setting that it "
-            "does not know",
+            reason=f"{rule_input.image.reference} cannot create indices from templates that contain an unsupported "
+            "setting",
             evidence=f"{key} is in {some(paths)}",
-            remedy=f"{request('GET {}/{}', *paths[0].split('/', 1))}, and store the template of the answer again "
-            f"without the setting{_instead(key, removed)}",
+            remedy=f"{request('GET {}/{}', *paths[0].split('/', 1))}, and store the returned template again without "
+            f"the setting{_instead(key, removed)}",
         )
     indices = _users((index.name, _lasting_settings(rule_input, index)) for index in rule_input.seen.indices)
     yield from _archived(rule_input, indices)
@@ -92,7 +92,7 @@ def _while_closed(index: IndexSeen, key: str) -> str:
     if index.closed:
         return remove
     return advise(
-        "{}, {}, {}; the index refuses searches and writes meanwhile",
+        "{}, {}, {}; the index rejects searches and writes while it is closed",
         request("POST {}/_close", index.name),
         remove,
         request("POST {}/_open", index.name),
@@ -101,7 +101,7 @@ def _while_closed(index: IndexSeen, key: str) -> str:
 
 def _others(names: list[str]) -> str:
     """They are not closed together, so that only one index is away at a time."""
-    return "; then the same for each other index" if len(names) > 1 else ""
+    return "; then repeat this for the other indices" if len(names) > 1 else ""
 
 
 def _index(rule_input: RuleInput, name: str) -> IndexSeen:
@@ -118,7 +118,7 @@ def _archived(rule_input: RuleInput, indices: Mapping[str, list[str]]) -> Iterat
             names, every = indices[key], f"{_ARCHIVED}*"
             yield warns(
                 some(names),
-                reason="an earlier upgrade has archived a setting of these indices",
+                reason="an earlier upgrade archived a setting of these indices",
                 evidence=key,
                 remedy=_while_closed(_index(rule_input, names[0]), every) + _others(names)
                 if static
@@ -138,11 +138,11 @@ def _removed_from_indices(rule_input: RuleInput, indices: Mapping[str, list[str]
             reported.add(alike)
             yield blocks(
                 some(names),
-                reason=f"the target does not know a setting of these indices: {removed.harm}",
+                reason=f"the target version does not support a setting of these indices: {removed.harm}",
                 evidence=", ".join(alike),
                 remedy=advise(
-                    "create a new index without the setting{}. Copy the documents there, and let the clients use it. "
-                    "Only then {}",
+                    "create a new index without the setting{}. Copy the documents, and switch the clients to the new "
+                    "index. Only then {}",
                     _instead(key, removed),
                     delete_index(names[0]),
                 ),
@@ -150,7 +150,8 @@ def _removed_from_indices(rule_input: RuleInput, indices: Mapping[str, list[str]
         else:
             yield blocks(
                 some(names),
-                reason="the target does not know a setting of these indices, so upgraded nodes refuse their copies",
+                reason="the target version does not support a setting of these indices, so upgraded nodes reject "
+                "their shards",
                 evidence=key,
                 remedy=_while_closed(_index(rule_input, names[0]), key) + _others(names),
             )
@@ -175,7 +176,7 @@ def _removed_from_files(rule_input: RuleInput, ready: Readiness) -> Iterator[Fin
             remedy = f"remove it from {file} before you start the new version{_instead(key, removed)}"
         yield (blocks if stops else warns)(
             some(nodes),
-            reason=f"{rule_input.image.reference} does not start with a setting of these nodes' files",
+            reason=f"these nodes have a setting that prevents {rule_input.image.reference} from starting",
             evidence=f"{key}: {removed.why}" if removed.new is None else key,
             remedy=remedy,
             tag=FindingTag.NODE_WOULD_NOT_START,

@@ -43,18 +43,19 @@ def balance_findings(seen: Observation, change: ForcedZones, final: Sequence[str
         unfit = [index.name for index in seen.indices if _fits(index, before) and not _fits(index, after)]
         yield (blocks if unfit else warns)(
             some(unfit),
-            reason=f"after the move, the engine refuses each new index whose copies are not a multiple of {after}",
-            evidence=f"{BALANCE} is true, and the number of forced values goes from {before} to {after}",
+            reason="after the move, the engine will reject new indices whose number of copies is not a multiple of "
+            f"{after}",
+            evidence=f"{BALANCE} is true, and the number of forced values changes from {before} to {after}",
             remedy=advise(
-                "{}; after the move, change number_of_replicas in the index templates, and turn it on again",
+                "{}; after the move, change number_of_replicas in the index templates, and enable the setting again",
                 change_settings(settings, {BALANCE: "false"}),
             ),
         )
     elif change.emptied:
         yield warns(
             reason="during the move, the engine accepts new indices with any number of replicas",
-            evidence=f"{BALANCE} is true, and would refuse the usual number while fewer zones are forced",
-            remedy="you need not do anything: Shardlift turns the setting off, and restores it at the end",
+            evidence=f"{BALANCE} is true, and would reject the usual number while fewer zones are forced",
+            remedy="no action is needed: Shardlift disables the setting, and restores it at the end",
         )
 
 

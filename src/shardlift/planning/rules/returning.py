@@ -23,12 +23,13 @@ _AS_FOR_MOVES = frozenset({"filter", "shards_limit", "enable", "data_tier"})
 
 
 def copies_can_return(rule_input: RuleInput) -> Iterator[Finding]:
-    """Each shard copy of a stopping node finds a place afterwards, on that node or on another one.
+    """Each shard copy on a node to be stopped can be allocated again afterwards, to that node or another one.
 
-    A green cluster can have copies that stay only because no other node takes them, for example after a shrink has
-    pinned an index. The rule asks filters, tiers, both `total_shards_per_node`, awareness, `allocation.enable`,
-    watermarks and versions. It only warns if patch releases differ, which newer engines accept. A running task waits up
-    to `SHARDLIFT_SAFETY_TIMEOUT_S`. The rule also applies to `--downtime`, where such a replica would be lost too.
+    A green cluster can have copies that stay in place only because no other node accepts them, for example after a
+    shrink has pinned an index. The rule evaluates filters, tiers, both `total_shards_per_node` settings, awareness,
+    `allocation.enable`, watermarks and versions. It only warns if patch versions differ, which newer engines accept. A
+    running task waits up to `SHARDLIFT_SAFETY_TIMEOUT_S`. The rule also applies to `--downtime`, which would lose such
+    a replica too.
     """
     found = unassignable_copies(rule_input)
     by_cause: dict[tuple[str, str], list[Unassignable]] = {}
@@ -44,8 +45,8 @@ def copies_can_return(rule_input: RuleInput) -> Iterator[Finding]:
         objection = copies[0].objection
         yield (warns if decider == "node_version" and len(minors) == 1 else blocks)(
             some([f"{one.index}[{one.shard}] on {one.objection.node}" for one in copies]),
-            reason=f"{count} shard copies could not return after the stop of their node ({decider})",
-            evidence=f"{objection.node}: {objection.explanation}; no other node takes the copy",
+            reason=f"{count} shard copies would stay unassigned after their node restarts ({decider})",
+            evidence=f"{objection.node}: {objection.explanation}; no other node accepts the copy",
             remedy=way,
         )
 
@@ -68,9 +69,9 @@ def way_to_return(rule_input: RuleInput, index: str, decider: str, node: str) ->
         return remedy(rule_input, index, decider)
     aware_of = rule_input.seen.settings.effective(AWARE_OF)
     return {
-        "awareness": f"add a data node with another value of {aware_of} than {named(node)}",
-        "disk_threshold": f"free disk space on {named(node)}, or add a data node",
-        "node_version": "finish the upgrade first, because a replica never goes to an older node than its primary",
+        "awareness": f"add a data node whose {aware_of} differs from that of {named(node)}",
+        "disk_threshold": f"free up disk space on {named(node)}, or add a data node",
+        "node_version": "finish the upgrade first, because a replica cannot be on an older node than its primary",
     }.get(decider)
 
 

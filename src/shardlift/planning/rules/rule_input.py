@@ -139,7 +139,7 @@ class RuleInput:
     def or_strategy(self, other: Strategy) -> str:
         """Return the end of a remedy that offers another strategy. Only an upgrade that has not begun has a choice."""
         chooses = self.kind is TaskKind.UPGRADING and self.node is None and other is not self.strategy
-        return f", or use the strategy {other}" if chooses else ""
+        return f", or use the {other} strategy" if chooses else ""
 
     @property
     def out(self) -> tuple[Node, ...]:

@@ -22,9 +22,9 @@ _CHANGED_LETTERS = frozenset("YCxZz")
 def write_clients_supported(rule_input: RuleInput) -> Iterator[Finding]:
     """Warns if the upgrade is known to break log shippers.
 
-    OpenSearch 2 and Elasticsearch 8 reject bulk requests that contain `_type`. Clients made for Elasticsearch take
-    OpenSearch's version number for an ancient one. No API shows what clients send, so the rule warns for every adopted
-    cluster on these hops, and lists the indices and templates that point to a shipper.
+    OpenSearch 2 and Elasticsearch 8 reject bulk requests that contain `_type`. Clients built for Elasticsearch mistake
+    the OpenSearch version number for a very old one. No API shows what clients send, so the rule warns for every
+    adopted cluster on these hops, and lists the indices and templates that suggest a shipper.
     """
     seen, target = rule_input.seen, rule_input.image
     templates = [one.path for one in seen.readiness.templates] if seen.readiness else []
@@ -39,24 +39,26 @@ def write_clients_supported(rule_input: RuleInput) -> Iterator[Finding]:
         target.version.major >= _FIRST_WITHOUT_TYPES[target.engine]
     ):
         yield warns(
-            reason=f"{release_name(target.reference)} rejects bulk requests that contain _type, as many shippers send",
+            reason=f"{release_name(target.reference)} rejects bulk requests that contain _type, which many log "
+            "shippers send",
             evidence=evidence,
             remedy=f"before the upgrade, {_SWITCHES}, and remove document_type from Logstash outputs"
             + (f"; {beats}" if opensearch else ""),
         )
     elif opensearch and oldest.engine is EngineKind.ELASTICSEARCH:
         yield warns(
-            reason="Beats, Logstash and Elastic's client libraries check the engine, and may refuse OpenSearch",
+            reason="Beats, Logstash and Elastic's client libraries check the engine version, and may reject OpenSearch",
             evidence=evidence,
-            remedy=f"switch them to OpenSearch's clients and its Logstash output; {beats} after the upgrade",
+            remedy=f"switch to the OpenSearch clients and Logstash output; {beats} after the upgrade",
         )
 
 
 def date_formats_compatible(rule_input: RuleInput) -> Iterator[Finding]:
-    """Warns if a template of Elasticsearch 6 has a date pattern that changes its meaning.
+    """Warns if an Elasticsearch 6 template has a date pattern whose meaning changes.
 
-    Later versions read the patterns of new indices as java.time instead of Joda: `Y` becomes the week-based year, and
-    `Z` no longer accepts `+01:00`. Existing indices keep working, so the failure comes with the template's next index.
+    Later versions parse the patterns of new indices with java.time instead of Joda: `Y` becomes the week-based year,
+    and `Z` no longer accepts `+01:00`. Existing indices keep working, so the failure appears with the template's next
+    index.
     """
     ready, target = rule_input.seen.readiness, rule_input.image
     from_6 = any(

@@ -64,14 +64,14 @@ def not_apart(nodes: Iterable[NodeSeen], indices: Iterable[IndexSeen], attribute
     data = [node for node in nodes if node.holds_data]
     zones = Counter(node.attributes[attribute] for node in data if attribute in node.attributes)
     if len(zones) <= 1:
-        return f"data nodes are in {some(sorted(zones)) or 'no zone'} only"
+        return f"data nodes are only in {some(sorted(zones)) or 'no zone'}"
     without = [node.name for node in data if attribute not in node.attributes]
     if without:
-        return f"{some(without)} would take no copies without a zone"
+        return f"{some(without)} would receive no shards without a zone"
     for index in indices:
         copies = replicas_needed(index) + 1
         if index.primaries and _room(copies, zones, ()) < min(copies, len(data)):
-            return f"only {_room(copies, zones, ())} of {copies} copies of each shard of {index.name} have a place"
+            return f"only {_room(copies, zones, ())} of {copies} copies of each shard of {index.name} can be allocated"
     return None
 
 
@@ -91,25 +91,25 @@ def _awareness_finding(rule_input: RuleInput) -> Finding:
     problem = not_apart(_later(rule_input), rule_input.seen.indices, rule_input.zone_attribute)
     turn_on = put_settings("persistent", AWARE_OF, rule_input.zone_attribute)
     return warns(
-        reason=f"the engine will not spread copies over the zones: {problem}"
+        reason=f"the engine will not spread shard copies across the zones: {problem}"
         if problem
-        else "after the move, the engine spreads copies over the zones, and moves some again",
+        else "after the move, the engine will spread shard copies across the zones, which relocates some again",
         evidence=f"{AWARE_OF} is not set",
-        remedy=f"if you want that, fix this, and after the move {turn_on}"
+        remedy=f"to enable it, fix the cause, and after the move send {turn_on}"
         if problem
-        else f"if you do not want that, after the move {put_settings('persistent', AWARE_OF, None)}",
+        else f"to disable it, after the move send {put_settings('persistent', AWARE_OF, None)}",
     )
 
 
 def zone_ceiling(rule_input: RuleInput) -> Iterator[Finding]:
-    """After a change of zones, every shard copy has a place.
+    """After a zone change, every shard copy can be allocated.
 
-    With awareness, a zone takes at most ceil(copies / zones) copies of a shard, and forced zones count even without
-    nodes. The rule warns if the task changes the forced zones or turns awareness on. If another tool manages these
-    settings, give it the new values. It also warns that a node keeps its other awareness attributes.
+    With awareness, a zone holds at most ceil(copies / zones) copies of a shard, and forced zones count even without
+    nodes. The rule warns if the task changes the forced zones or enables awareness. If another tool manages these
+    settings, update it with the new values. It also warns that a node keeps its other awareness attributes.
 
-    With OpenSearch's `awareness.balance`, the copies of a new index must be a multiple of the forced zones. The rule
-    blocks if an index like the present ones could not be created after the task.
+    With the OpenSearch setting `awareness.balance`, a new index's number of copies must be a multiple of the number of
+    forced zones. The rule blocks if an index like the current ones could not be created after the task.
     """
     settings, attribute = rule_input.seen.settings, rule_input.zone_attribute
     if not rule_input.to_zones:
@@ -131,20 +131,20 @@ def zone_ceiling(rule_input: RuleInput) -> Iterator[Finding]:
         zones = len(after.keys() | {*final})
         yield blocks(
             index.name,
-            reason=f"after the move, only {room} of {copies} copies of each shard have a place",
-            evidence=f"each of {zones} zones (forced ones count) takes {-(-copies // zones)} of {copies} copies; data "
-            f"nodes will be in {some(sorted(after))}",
+            reason=f"after the move, only {room} of {copies} copies of each shard can be allocated",
+            evidence=f"each of {zones} zones (including forced ones) holds {-(-copies // zones)} of {copies} copies; "
+            f"data nodes will be in {some(sorted(after))}",
             remedy=advise("move to a zone with enough nodes, or {}", drop_replicas(index, max(room - 1, 0))),
         )
     yield from _expanded(rule_input, after, final)
     if change is not None:
-        in_files = " in the nodes' files, which a persistent setting will override" if change.configured else ""
+        in_files = " in the node configuration, which a persistent setting will override" if change.configured else ""
         yield warns(
             reason=f"the forced zones will be {','.join(change.during(forced)) or 'none'} during the move and "
             f"{','.join(final)} after it",
             evidence=f"{change.setting} is {','.join(forced)}{in_files}; data nodes will be in {some(sorted(after))}",
-            remedy="if another tool manages this list, give it the new one after the move; if the task fails or ends "
-            "early, Shardlift restores the old one",
+            remedy="if another tool manages this list, update it after the move; if the task fails or is aborted, "
+            "Shardlift restores the old list",
         )
         yield from balance_findings(rule_input.seen, change, final)
 
@@ -156,8 +156,10 @@ def _expanded(rule_input: RuleInput, nodes: Counter[str], forced: Iterable[str])
     if names and room < nodes.total() and not all(node.exempts_expanded for node in rule_input.seen.nodes):
         yield warns(
             some(names),
-            reason=f"the cluster will stay yellow: only {room} of {nodes.total()} copies of these indices have a place",
-            evidence="auto_expand_replicas wants a copy on every data node, and this release applies awareness to them",
+            reason=f"the cluster will stay yellow: only {room} of {nodes.total()} copies of these indices can be "
+            "allocated",
+            evidence="auto_expand_replicas requests a copy on every data node, and this version applies awareness to "
+            "those copies",
             remedy="give each zone the same number of data nodes, or accept it: no data is at risk",
         )
 
@@ -168,9 +170,11 @@ def _other_attributes(rule_input: RuleInput) -> Iterator[Finding]:
         if other != attribute:
             yield warns(
                 some(sorted(rule_input.to_zones)),
-                reason=f"these nodes get a new {attribute} but keep their {other}, by which the engine spreads copies",
+                reason=f"these nodes get a new {attribute} but keep their {other}, which is also an awareness "
+                "attribute",
                 evidence=f"{AWARE_OF} is {','.join(aware)}",
-                remedy=f"if that is wrong at their new place, change node.attr.{other} afterwards, and restart them",
+                remedy=f"if that value is incorrect in the new location, change node.attr.{other} afterwards, and "
+                "restart them",
             )
 
 

@@ -96,9 +96,9 @@ def _parse(text: str) -> Claim:
     ak, scope = _owner(algorithm, fields)
     signed = tuple(fields.get("SignedHeaders", "").lower().split(";"))
     if len(signed) > _SIGNED_HEADERS_MAX or not all(_HEADER_NAME.fullmatch(name) for name in signed):
-        raise SignatureError(f"SignedHeaders must name 1 to {_SIGNED_HEADERS_MAX} headers, separated by semicolons")
+        raise SignatureError(f"SignedHeaders must list 1 to {_SIGNED_HEADERS_MAX} headers, separated by semicolons")
     if DATE_HEADER not in signed:
-        raise SignatureError("SignedHeaders must name x-sdk-date")
+        raise SignatureError("SignedHeaders must include x-sdk-date")
     signature = fields.get("Signature", "").lower()
     if not _SIGNATURE.fullmatch(signature):
         raise SignatureError("Signature must be 64 hexadecimal digits")
@@ -118,9 +118,9 @@ def _owner(algorithm: str, fields: Mapping[str, str]) -> tuple[str, str]:
         parts = scope.split("/")
         wanted = _SCOPE_PARTS if algorithm == SDK else _SCOPE_PARTS - 1
         if len(parts) != wanted or (algorithm == SDK and parts[-1] != "sdk_request"):
-            raise SignatureError("Credential does not have the form of its algorithm")
+            raise SignatureError("Credential does not match the format of its algorithm")
     if not _AK.fullmatch(ak):
-        raise SignatureError("no access key is given")
+        raise SignatureError("the access key is missing")
     return ak, scope
 
 
@@ -185,7 +185,7 @@ def check_date(request: WireRequest, claim: Claim, now: datetime) -> str:
     """Return X-Sdk-Date. Raises SignatureError if no signature can count with this date, whatever the body is."""
     date = _date_of(_lookup(request)(_DATE_HEADER), now)
     if claim.scope and claim.scope.split("/")[0] != date[:8]:
-        raise SignatureError("the date in Credential is not that of X-Sdk-Date")
+        raise SignatureError("the date in Credential does not match X-Sdk-Date")
     return date
 
 
@@ -237,7 +237,7 @@ def _date_of(raw: bytes | None, now: datetime) -> str:
     if at is None:
         raise SignatureError("X-Sdk-Date must look like 20230105T022339Z")
     if abs(now - at) > SKEW_ALLOWED:
-        raise SignatureError("X-Sdk-Date is more than 15 minutes away from the server's clock")
+        raise SignatureError("X-Sdk-Date differs from the server's clock by more than 15 minutes")
     return text
 
 

@@ -35,7 +35,7 @@ _INSTANCES_KEPT = 4096
 
 
 class Datastore(CssDocument):
-    """What a cluster runs. During an upgrade, what its oldest node runs."""
+    """The engine of a cluster. During an upgrade, that of its oldest node."""
 
     type: str = Field(description="Engine: elasticsearch or opensearch")
     version: str = Field(description="Engine version", examples=["2.19.4"])
@@ -52,21 +52,23 @@ class Volume(CssDocument):
 class Instance(CssDocument):
     """One node."""
 
-    id: str = Field(description="Node id; stays through an upgrade")
-    name: str = Field(description="Node name; stays through an upgrade", examples=["css-test-ess-esn-1-1"])
+    id: str = Field(description="Node ID, which an upgrade preserves")
+    name: str = Field(description="Node name, which an upgrade preserves", examples=["css-test-ess-esn-1-1"])
     type: str = Field(description="ess, ess-cold, ess-client or ess-master")
     status: str = Field(description="200 in the cluster, 100 being created, 303 out of the cluster")
     az_code: str = Field(description="Zone")
-    ip: str = Field(description="Address; stays through an upgrade")
-    spec_code: str = Field(description="Its type, and its heap if Shardlift has created it", examples=["ess.adopted"])
-    volume: Volume = Field(description="Its disk")
+    ip: str = Field(description="Address, which an upgrade preserves")
+    spec_code: str = Field(
+        description="Node type, and heap size if Shardlift created the node", examples=["ess.adopted"]
+    )
+    volume: Volume = Field(description="The node's disk")
 
 
 class FailedReason(CssDocument):
-    """What is wrong with a cluster."""
+    """The cause of a cluster's failure."""
 
     error_code: str = Field(default=SERVER_ERROR.code, description="CSS.xxxx")
-    error_msg: str = Field(description="What went wrong")
+    error_msg: str = Field(description="Error message")
 
 
 class ClusterDetail(CssDocument):
@@ -74,28 +76,29 @@ class ClusterDetail(CssDocument):
 
     id: str = Field(description="Cluster ID")
     name: str = Field(description="Cluster name")
-    status: str = Field(description="200 it answers, 100 being created, 303 unavailable")
+    status: str = Field(description="200 available, 100 being created, 303 unavailable")
     actions: list[str] = Field(description="Running operations: UPGRADING, AZ_MIGRATION, REPLACING or REBOOTING")
     action_progress: dict[str, str] = Field(description="Progress in percent", examples=[{"UPGRADING": "33%"}])
     failed_reason: FailedReason | None = Field(
-        description="Why it does not answer, why its last task has failed, or which nodes it lacks; else null"
+        description="Why the cluster is not responding, why its last task failed, or which nodes are missing; "
+        "otherwise null"
     )
     datastore: Datastore = Field(description="Engine, version and image")
     instances: list[Instance] = Field(description="The nodes")
-    endpoint: str = Field(description="host:port of each node's REST API, joined by commas")
+    endpoint: str = Field(description="host:port of each node's REST API, separated by commas")
     created: str = Field(description="When it was created or adopted, UTC")
     updated: str = Field(description="When Shardlift last changed it, UTC")
-    https_enable: bool = Field(description="Whether its REST API speaks HTTPS")
-    authority_enable: bool = Field(description="Whether Shardlift logs in to its REST API")
-    disk_encrypted: bool = Field(default=False, description="Always false: Shardlift encrypts no disks")
-    backup_available: bool = Field(description="Whether the snapshot function is on")
+    https_enable: bool = Field(description="Whether its REST API uses HTTPS")
+    authority_enable: bool = Field(description="Whether Shardlift authenticates to its REST API")
+    disk_encrypted: bool = Field(default=False, description="Always false: Shardlift does not encrypt disks")
+    backup_available: bool = Field(description="Whether snapshots are enabled")
 
 
 class ClusterList(CssDocument):
     """The caller's clusters."""
 
-    total_size: int = Field(description="How many there are in all")
-    clusters: list[ClusterDetail] = Field(description="Those of this page")
+    total_size: int = Field(description="Total count")
+    clusters: list[ClusterDetail] = Field(description="The items on this page")
 
 
 @router.get("/clusters", summary="ListClusters: the project's clusters")
@@ -106,7 +109,7 @@ async def list_clusters(
     offset: Offset = None,
     limit: Limit = 10,
 ) -> ClusterList:
-    """Clusters of the project in the path, a page of them."""
+    """Returns one page of the clusters in the project."""
     page = await caller.service.clusters(caller.project_id, start=start or offset or 1, limit=limit)
     return ClusterList(total_size=page.total, clusters=await _details(caller.service, page.items))
 
@@ -162,7 +165,7 @@ def _failed_reason(cluster: Cluster, task: Task | None, seen: Presence) -> Faile
     if cluster.failed_reason:
         return FailedReason(error_msg=cluster.failed_reason)
     if seen.problem:
-        return FailedReason(error_msg=f"the cluster does not answer: {seen.problem}")
+        return FailedReason(error_msg=f"the cluster is not responding: {seen.problem}")
     if cluster.busy_with:
         return None
     missing = [node.name for node in cluster.nodes if seen.there is not None and node.name not in seen.there]

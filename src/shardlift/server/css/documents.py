@@ -46,20 +46,22 @@ class CssDocument(BaseModel):
 class ImageInfo(CssDocument):
     """GetTargetImageIdDetail: an engine image that a cluster can be upgraded to."""
 
-    id: str = Field(description="Image id; what `target_image_id` takes")
+    id: str = Field(description="Image ID, for use as `target_image_id`")
     display_name: str = Field(description="`{engineVersion}_{release}_{MMDD}`", examples=["7.10.2_22.5.1_1230"])
-    image_desc: str = Field(validation_alias="description", description="What the image holds")
+    image_desc: str = Field(validation_alias="description", description="Image description")
     datastore_type: str = Field(validation_alias="engine", description="Engine: elasticsearch or opensearch")
     datastore_version: Text = Field(validation_alias="version", description="Engine version", examples=["2.19.4"])
-    priority: int = Field(description="The higher, the more recommended")
+    priority: int = Field(description="Priority; higher values are more recommended")
 
 
 class ImageList(CssDocument):
     """Images to which the cluster can be upgraded."""
 
-    need_upload_upgrade_plugin: bool = Field(default=False, description="Always false: an image brings its own plugins")
+    need_upload_upgrade_plugin: bool = Field(
+        default=False, description="Always false: an image includes its own plugins"
+    )
     image_info_list: list[ImageInfo] = Field(description="The images, by priority")
-    total_size: int = Field(description="How many there are in all")
+    total_size: int = Field(description="Total count")
 
 
 class NodeStep(CssDocument):
@@ -68,16 +70,16 @@ class NodeStep(CssDocument):
     order: int = Field(description="0 to 12")
     name: str = Field(description="`Data migration` (0) to `Task status update` (12)")
     status: Literal["WAITING", "RUNNING", "SUCCESS", "FAILED"] = Field(description="State of the sub-step")
-    desc: str = Field(description="What it does, or what it did; for a failed one also the evidence")
-    begin_time: Time = Field(validation_alias="begin", description="UTC, `2023-01-05T02:23:42`; empty before it begins")
-    end_time: Time = Field(validation_alias="end", description="UTC; empty before it ends")
+    desc: str = Field(description="What the sub-step does or did; if it failed, also the evidence")
+    begin_time: Time = Field(validation_alias="begin", description="UTC, `2023-01-05T02:23:42`; empty until it starts")
+    end_time: Time = Field(validation_alias="end", description="UTC; empty until it ends")
 
     @classmethod
     def of(cls, task: Task, row: StepRow, waits: Wait | None) -> Self:
         """Return the sub-step. Some clients show only the steps, so its text has the reason of a wait or a failure."""
         if row.status in {StepStatus.WAITING, StepStatus.RUNNING}:
             waits = row.waits or waits
-            desc = SubStep(row.order).desc + (f" It waits for {waits}." if waits else "")
+            desc = SubStep(row.order).desc + (f" Waiting for {waits}." if waits else "")
             # It may wait for a retry. Text and begin of its first attempt do not count for the next one.
             begin = row.begin if row.status is StepStatus.RUNNING else None
             return cls.model_validate(replace(row, desc=desc, begin=begin, end=None))
@@ -96,32 +98,34 @@ def _sometimes_missing(schema: dict[str, Any]) -> None:
 
 
 class UpgradeDetailInfo(CssDocument):
-    """GetUpgradeDetailInfo: one task with the sub-steps of the node being upgraded. It leaves out what is null."""
+    """GetUpgradeDetailInfo: one task, with the sub-steps of the node being upgraded. Null fields are omitted."""
 
     model_config = ConfigDict(json_schema_extra=_sometimes_missing)
 
     id: str = Field(description="Task ID; the `action_id` of a retry")
     start_time: Time = Field(validation_alias="created_at", description="Start time of the upgrade, UTC")
-    end_time: Time = Field(validation_alias="ended_at", description="End time of the upgrade, UTC; empty while it runs")
+    end_time: Time = Field(
+        validation_alias="ended_at", description="End time of the upgrade, UTC; empty while it is running"
+    )
     status: Literal["RUNNING", "SUCCESS", "FAILED", "PARTIAL_FAILED"] = Field(description="Task status")
-    agency_name: str = Field(validation_alias="agency", description="Agency name, as the request gave it")
-    image_info: ImageInfo | None = Field(default=None, description="The target image; absent for a change of zones")
+    agency_name: str = Field(validation_alias="agency", description="Agency name from the request")
+    image_info: ImageInfo | None = Field(default=None, description="The target image; absent for a zone change")
     total_nodes: Names = Field(
-        validation_alias="total", description="Names of the nodes to be upgraded, joined by commas, in plan order"
+        validation_alias="total", description="Names of the nodes to be upgraded, separated by commas, in plan order"
     )
-    completed_nodes: Names = Field(validation_alias="completed", description="Names of the nodes that are upgraded")
+    completed_nodes: Names = Field(validation_alias="completed", description="Names of the upgraded nodes")
     current_node_name: str = Field(
-        default="", description="Names of the nodes that are being upgraded, at which it waits, or where it failed"
+        default="", description="Names of the nodes at which the task is working, waiting or has failed"
     )
-    execute_times: Text = Field(description="How often it was run: 1, and one more for each retry")
-    migrate_param: str | None = Field(default=None, description="JSON in a string; only for a change of zones")
-    final_az_info_map: str | None = Field(default=None, description="JSON in a string; only for a change of zones")
+    execute_times: Text = Field(description="Number of executions: 1, plus one for each retry")
+    migrate_param: str | None = Field(default=None, description="JSON in a string; only for a zone change")
+    final_az_info_map: str | None = Field(default=None, description="JSON in a string; only for a zone change")
     current_node_detail: list[NodeStep] = Field(default=[], description="The 13 sub-steps of the node being upgraded")
     batch_size: Annotated[int, BeforeValidator(_largest)] = Field(
-        validation_alias=AliasPath("plan", "batches"), description="How many nodes are upgraded at the same time"
+        validation_alias=AliasPath("plan", "batches"), description="Number of nodes that are upgraded at the same time"
     )
     current_batch_nodes: str = Field(default="", description="Names of the nodes of the running batch")
-    fail_message: str | None = Field(description="Why it failed; only for a failed task")
+    fail_message: str | None = Field(description="Cause of the failure; only for a failed task")
 
     @classmethod
     def of(cls, task: Task, image: Image | None) -> Self:
@@ -165,8 +169,8 @@ class UpgradeDetailInfo(CssDocument):
 class UpgradeDetailPage(CssDocument):
     """Tasks of a cluster, newest first."""
 
-    total_size: int = Field(description="How many tasks of the asked kind there are")
-    detail_list: list[UpgradeDetailInfo] = Field(description="The tasks of this page")
+    total_size: int = Field(description="Total number of tasks of the requested kind")
+    detail_list: list[UpgradeDetailInfo] = Field(description="The tasks on this page")
 
 
 def _json(value: Mapping[str, str]) -> str:

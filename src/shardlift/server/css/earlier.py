@@ -21,7 +21,7 @@ def agency_of(request: Request, agency: str | None) -> str:
         return agency
     if request.app.state.emulation is not None:
         raise ApiError(BAD_AGENCY, "agency is required.")
-    _old(request, "the request has no agency, which CSS requires", "send any well-formed name as `agency`")
+    _old(request, "the request has no agency, which CSS requires", "send any valid name as `agency`")
     return ""
 
 
@@ -30,7 +30,7 @@ def type_of(request: Request, upgrade_type: str, cluster: Cluster, image: Image)
     earlier = upgrade_type == "same" and cluster.version.major == image.version.major
     if request.app.state.emulation is not None or not earlier or upgrade_type_of(cluster, image) != "cross":
         return upgrade_type
-    _old(request, f"`same` does not mean an upgrade from {cluster.version} to {image.version}", "send `cross`")
+    _old(request, f"`same` does not cover an upgrade from {cluster.version} to {image.version}", "send `cross`")
     return "cross"
 
 

@@ -47,7 +47,7 @@ async def update_az(
     found: CssCluster,
     inst_type: Annotated[str, Path(description="all, ess, ess-cold, ess-client or ess-master")],
 ) -> None:
-    """Checks everything first; when the empty 200 leaves, the task exists and its status is RUNNING."""
+    """Runs all checks first. When the empty 200 response is sent, the task exists and is RUNNING."""
     asked = css_parsed(schemas.AzMigrateBody, found.body)
     agency = agency_of(http, asked.agency)
     if inst_type in {*InstanceType} and all(node.instance_type != inst_type for node in found.cluster.nodes):
@@ -85,13 +85,13 @@ async def update_az(
 async def replace_node(
     http: Request,
     found: CssCluster,
-    instance_id: Annotated[str, Path(description="ID of the node, as the cluster's details show it")],
+    instance_id: Annotated[str, Path(description="Node ID, as shown in the cluster details")],
     migrate_data: Annotated[
         Literal["true", "false"],
-        Query(alias="migrateData", description="Whether its shard copies leave it before; `false` for a dead node"),
+        Query(alias="migrateData", description="Whether to evacuate the node first; `false` for a dead node"),
     ] = "true",
     agency: Annotated[
-        schemas.Agency | None, Query(description="Agency name; one of the project's, if it has any")
+        schemas.Agency | None, Query(description="Agency name; must be one of the project's agencies, if it has any")
     ] = None,
 ) -> None:
     """The new node has the same ID, name and address. You can safely send this request twice."""
@@ -141,7 +141,7 @@ for _version in ("v1.0", "v2.0"):
             _restart,
             methods=["POST"],
             name=f"{_word.replace('-', '_dash_')}_{_version.replace('.', '_')}",
-            summary=f"RestartCluster: restarting nodes one by one ({_version}, {_word})",
+            summary=f"RestartCluster: restarting nodes one at a time ({_version}, {_word})",
             response_class=Response,
             openapi_extra=body_of(schemas.RestartBody),
         )

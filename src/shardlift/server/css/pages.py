@@ -33,7 +33,7 @@ class DetailPages:
         """
         found = await self._service.store.revisions(project_id, cluster_id, kind, start, limit)
         if found is None:
-            raise NotFoundError(f"no cluster {cluster_id!r}", field="cluster", value=cluster_id)
+            raise NotFoundError(f"cluster {cluster_id!r} not found", field="cluster", value=cluster_id)
         images = self._service.backend.images()
         if images != self._images:  # the JSON of a task describes its image
             self._images, self._cached = images, Cache(_CACHED_MAX_BYTES)

@@ -14,15 +14,17 @@ _AGENCY = re.compile(r"[A-Za-z0-9_-]{1,64}")
 IMAGE_REF = r"^[A-Za-z0-9._:-]{1,128}$"
 
 Start = Annotated[Place | None, Whole, Query(description="1-based index of the first item; 1 by default")]
-Offset = Annotated[Place | None, Whole, Query(description="Another name of `start`")]
+Offset = Annotated[Place | None, Whole, Query(description="Alias of `start`")]
 Limit = Annotated[Counted, Whole, Query(description="Items per page")]
 
 
 class ErrorBody(BaseModel):
-    """Every error of the CSS API. Different clients read different ones of its four keys."""
+    """An error from the CSS API. Different clients read different keys, so it has all four."""
 
-    error_code: str = Field(description="CSS.xxxx, or APIGW.0301 for a wrong signature or token", examples=["CSS.0001"])
-    error_msg: str = Field(description="What is wrong and what to do", examples=["Incorrect parameters."])
+    error_code: str = Field(
+        description="CSS.xxxx, or APIGW.0301 for an invalid signature or token", examples=["CSS.0001"]
+    )
+    error_msg: str = Field(description="The problem and its remedy", examples=["Incorrect parameters."])
     errCode: str = Field(description="The same as error_code")  # noqa: N815  # the wire's own name
     externalMessage: str = Field(description="`error_code : error_msg`")  # noqa: N815  # the wire's own name
 
@@ -43,8 +45,8 @@ def _agency(value: object) -> object:
 
 
 _AGENCY_TEXT = (
-    "Agency name: letters, digits, _ and -, 64 at most; one of the project's, if it has any. CSS and the emulator"
-    " require it"
+    "Agency name: at most 64 letters, digits, _ and -; must be one of the project's agencies, if it has any. CSS and "
+    "the emulator require it"
 )
 Truth = Annotated[bool, BeforeValidator(_truth, json_schema_input_type=bool)]
 Agency = Annotated[str, BeforeValidator(_agency, json_schema_input_type=str)]
@@ -53,11 +55,9 @@ Agency = Annotated[str, BeforeValidator(_agency, json_schema_input_type=str)]
 class UpgradeCoreBody(BaseModel):
     """The request for an upgrade. Unknown keys are ignored."""
 
-    target_image_id: str = Field(
-        pattern=IMAGE_REF, description="ID of the target image, as the list of target images shows it"
-    )
+    target_image_id: str = Field(pattern=IMAGE_REF, description="Target image ID, from the list of target images")
     upgrade_type: Literal["same", "cross", "cross-engine", "crossEngine"] = Field(
-        description="same: a newer image of the same version; cross: another version of the same engine; "
+        description="same: a newer image of the same version; cross: a different version of the same engine; "
         "cross-engine: from Elasticsearch to OpenSearch"
     )
     indices_backup_check: Truth = Field(
@@ -74,21 +74,21 @@ class UpgradeCoreBody(BaseModel):
         ge=1,
         le=1000,
         strict=True,
-        description="Up to how many nodes are upgraded at the same time. Nodes that stop together keep their data",
+        description="Maximum number of nodes to upgrade at the same time. Nodes that stop together keep their data",
     )
 
 
 class AzMigrateBody(BaseModel):
     """The request for a zone change. Unknown keys are ignored."""
 
-    source_az: str = Field(min_length=1, max_length=1024, description="Zone that the nodes are in")
+    source_az: str = Field(min_length=1, max_length=1024, description="Current zone of the nodes")
     target_az: str = Field(
         min_length=1,
         max_length=1024,
-        description="Target zone; for multi_az_change all target zones, joined by commas",
+        description="Target zone; for multi_az_change all target zones, separated by commas",
     )
     migrate_type: Literal["az_migrate", "multi_az_change"] = Field(
-        description="az_migrate: from one zone to another; multi_az_change: spread evenly over several zones"
+        description="az_migrate: from one zone to another; multi_az_change: spread evenly across several zones"
     )
     agency: Agency | None = Field(default=None, description=_AGENCY_TEXT)
     indices_backup_check: Truth = Field(
@@ -97,14 +97,14 @@ class AzMigrateBody(BaseModel):
 
 
 class RestartBody(BaseModel):
-    """Which nodes are restarted. Without a body: all."""
+    """The nodes to restart. Without a body, all nodes."""
 
-    type: Literal["role", "node", "az"] = Field(default="role", description="What `value` names")
+    type: Literal["role", "node", "az"] = Field(default="role", description="The type of selector in `value`")
     value: str = Field(
         default="all",
         min_length=1,
         max_length=8192,
-        description="Node types (`all` for every node), node ids or names, or zones, joined by commas",
+        description="Node types (`all` for every node), node IDs or names, or zones, separated by commas",
     )
 
 
@@ -115,8 +115,8 @@ class RetryBody(BaseModel):
 
 
 class CreateSnapshotBody(BaseModel):
-    """What is saved, and under which name."""
+    """The snapshot's name and contents."""
 
-    name: str = Field(description="4 to 64 lowercase letters, digits, - and _, beginning with a letter")
+    name: str = Field(description="4 to 64 lowercase letters, digits, - and _, starting with a letter")
     description: str = Field(default="", description="Up to 256 characters")
-    indices: str = Field(default="", description="Names and patterns of indices, joined by commas; all by default")
+    indices: str = Field(default="", description="Names and patterns of indices, separated by commas; all by default")

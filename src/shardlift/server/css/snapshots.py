@@ -48,73 +48,75 @@ _log = structlog.get_logger(__name__)
 
 
 class CreatedSnapshot(BaseModel):
-    """The snapshot that was begun."""
+    """The snapshot that was started."""
 
     id: str = Field(description="Snapshot ID")
     name: str = Field(description="Snapshot name")
 
 
 class SnapshotAnswer(BaseModel):
-    """The answer to a request for a snapshot."""
+    """The response to a snapshot request."""
 
     backup: CreatedSnapshot = Field(description="The snapshot")
 
 
 class SnapshotDatastore(BaseModel):
-    """What the cluster ran when it took the snapshot."""
+    """The engine that took the snapshot."""
 
     type: str = Field(description="Engine: elasticsearch or opensearch")
     version: str = Field(description="Engine version")
 
 
 class SnapshotDetail(CssDocument):
-    """One snapshot. Times are milliseconds since 1970, or UTC without a zone where they are text."""
+    """One snapshot. Times are milliseconds since the epoch, or UTC strings without a zone."""
 
     id: str = Field(description="Snapshot ID")
     name: str = Field(description="Snapshot name")
-    description: str = Field(description="What its request said about it")
-    status: str = Field(description="BUILDING, COMPLETED, or FAILED, also when shards are missing")
+    description: str = Field(description="Description from the request")
+    status: str = Field(description="BUILDING, COMPLETED, or FAILED, which includes missing shards")
     cluster_id: str = Field(description="Cluster ID")
     cluster_name: str = Field(description="Cluster name")
     datastore: SnapshotDatastore = Field(description="Engine and version that took it")
     version: str = Field(description="Engine version that took it")
     backup_type: str = Field(description="0: automatic, 1: manual")
     backup_method: str = Field(description="auto or manual")
-    indices: str = Field(description="Names of the indices in it, joined by commas")
-    total_shards: int = Field(description="How many shards were to be saved")
-    failed_shards: int = Field(description="How many of them were not")
-    created: str = Field(description="When it began")
-    updated: str = Field(description="When it ended; before that, when it began")
-    start_time: int = Field(description="When it began")
-    end_time: int = Field(description="When it ended; 0 while it runs")
-    bucket_name: str = Field(description="Bucket, as the snapshot settings name it")
-    restore_status: str = Field(description="Of its restore into this cluster: restoring, success, failed, or empty")
+    indices: str = Field(description="Names of the indices in it, separated by commas")
+    total_shards: int = Field(description="Total number of shards")
+    failed_shards: int = Field(description="Number of failed shards")
+    created: str = Field(description="Start time")
+    updated: str = Field(description="End time, or the start time while it is running")
+    start_time: int = Field(description="Start time")
+    end_time: int = Field(description="End time; 0 while it is running")
+    bucket_name: str = Field(description="Bucket from the snapshot settings")
+    restore_status: str = Field(
+        description="Status of its restore into this cluster: restoring, success, failed, or empty"
+    )
 
 
 class SnapshotList(BaseModel):
     """The cluster's snapshots, newest first."""
 
-    backups: list[SnapshotDetail] = Field(description="All of them")
+    backups: list[SnapshotDetail] = Field(description="All items")
 
 
 class RestoreSnapshotBody(BaseModel):
-    """What is restored, where, and under which names. Older clients write the names as `targetCluster`."""
+    """What to restore, where, and under which names. Older clients use field names such as `targetCluster`."""
 
     target_cluster: str = Field(
         min_length=1,
         validation_alias=AliasChoices("target_cluster", "targetCluster"),
         description="ID of the cluster to restore into: this one, or another one that has the repository",
     )
-    indices: str = Field(default="", description="Names and patterns of indices, joined by commas; all by default")
+    indices: str = Field(default="", description="Names and patterns of indices, separated by commas; all by default")
     rename_pattern: str = Field(
         default="",
         validation_alias=AliasChoices("rename_pattern", "renamePattern"),
-        description="A text with at most one group `(.+)`, such as `logs-(.+)`",
+        description="A pattern with at most one group `(.+)`, such as `logs-(.+)`",
     )
     rename_replacement: str = Field(
         default="",
         validation_alias=AliasChoices("rename_replacement", "renameReplacement"),
-        description="What replaces it, such as `restored-$1`",
+        description="The replacement, such as `restored-$1`",
     )
     replace_exist_indices: Truth = Field(
         default=False, description="Overwrite existing indices, after a safety snapshot. Only for administrators"
@@ -122,12 +124,12 @@ class RestoreSnapshotBody(BaseModel):
 
 
 class _Policy(BaseModel):
-    """When snapshots are taken automatically."""
+    """The schedule for automatic snapshots."""
 
-    indices: str = Field(default="*", description="Names and patterns of indices, joined by commas; all by default")
-    prefix: str | None = Field(default=None, description="How names of automatic snapshots begin")
-    period: str | None = Field(default=None, description="A full hour with its zone, such as `02:00 GMT+08:00`")
-    keepday: int | None = Field(default=None, description="How many days snapshots are kept, 1 to 90")
+    indices: str = Field(default="*", description="Names and patterns of indices, separated by commas; all by default")
+    prefix: str | None = Field(default=None, description="Name prefix for automatic snapshots")
+    period: str | None = Field(default=None, description="A full hour with a time zone, such as `02:00 GMT+08:00`")
+    keepday: int | None = Field(default=None, description="Retention in days, 1 to 90")
     frequency: str = Field(default="DAY", description="DAY, or a day of the week such as SUN")
     delete_auto: Truth = Field(
         default=False,
@@ -149,38 +151,38 @@ class SettingBody(_Policy):
     bucket: str = Field(
         default="",
         pattern=r"^[A-Za-z0-9._-]{0,63}$",
-        description="Of an adopted cluster, the repository that takes the snapshots; else reported back only",
+        description="For an adopted cluster, the snapshot repository; otherwise only echoed back",
     )
     base_path: str = Field(
         default="",
         pattern=r"^[ -~]{0,1024}$",
         validation_alias=AliasChoices("base_path", "basePath"),
-        description="Reported back only",
+        description="Only echoed back",
     )
-    agency: str = Field(default="", pattern=r"^[A-Za-z0-9_-]{0,64}$", description="Reported back only")
-    max_snapshot_bytes_per_seconds: str = Field(default="", description="Limit of each node, such as `40mb`")
-    max_restore_bytes_per_seconds: str = Field(default="", description="Limit of each node, such as `40mb`")
+    agency: str = Field(default="", pattern=r"^[A-Za-z0-9_-]{0,64}$", description="Only echoed back")
+    max_snapshot_bytes_per_seconds: str = Field(default="", description="Rate limit per node, such as `40mb`")
+    max_restore_bytes_per_seconds: str = Field(default="", description="Rate limit per node, such as `40mb`")
 
 
 class PolicyAnswer(CssDocument):
-    """The policy of automatic snapshots, and the settings of the snapshot function."""
+    """The automatic snapshot policy, and the snapshot settings."""
 
     enable: Annotated[str, BeforeValidator(json.dumps)] = Field(
-        validation_alias="automatic", description="`true` while snapshots are taken automatically, else `false`"
+        validation_alias="automatic", description="`true` if automatic snapshots are enabled, otherwise `false`"
     )
-    indices: str = Field(description="Names and patterns of indices, joined by commas")
-    prefix: str = Field(description="How names of automatic snapshots begin")
-    period: str = Field(description="When they are taken")
-    keepday: int = Field(validation_alias="keep_days", description="How many days they are kept")
+    indices: str = Field(description="Names and patterns of indices, separated by commas")
+    prefix: str = Field(description="Name prefix for automatic snapshots")
+    period: str = Field(description="Time of day for automatic snapshots")
+    keepday: int = Field(validation_alias="keep_days", description="Retention in days")
     frequency: str = Field(description="DAY, or a day of the week")
-    bucket: str = Field(description="As the settings name it")
-    base_path: str = Field(description="As the settings name it")
-    agency: str = Field(description="As the settings name it")
+    bucket: str = Field(description="Value from the snapshot settings")
+    base_path: str = Field(description="Value from the snapshot settings")
+    agency: str = Field(description="Value from the snapshot settings")
     max_snapshot_bytes_per_seconds: str = Field(
-        validation_alias="max_snapshot_rate", description="Limit of each node; empty: the engine's default"
+        validation_alias="max_snapshot_rate", description="Rate limit per node; empty for the engine's default"
     )
     max_restore_bytes_per_seconds: str = Field(
-        validation_alias="max_restore_rate", description="Limit of each node; empty: the engine's default"
+        validation_alias="max_restore_rate", description="Rate limit per node; empty for the engine's default"
     )
 
 
@@ -192,7 +194,7 @@ class PolicyAnswer(CssDocument):
 )
 @serves(Snapshots.create)
 async def create_snapshot(found: CssCluster) -> SnapshotAnswer:
-    """The snapshot runs when the answer leaves. The list shows when it is COMPLETED."""
+    """The snapshot is running when the response is sent. The snapshot list shows when it is COMPLETED."""
     asked = css_parsed(CreateSnapshotBody, found.body)
     with _css_errors():
         made = await found.service.snapshots.create(
@@ -229,7 +231,7 @@ async def restore_snapshot(
     asked = css_parsed(RestoreSnapshotBody, found.body)
     if asked.replace_exist_indices and not may(Right.OVERWRITE):
         raise ApiError(
-            UNSUPPORTED, "Only an administrator's key may replace indices. Rename the restored ones instead."
+            UNSUPPORTED, "Only an administrator key can replace indices. Rename the restored indices instead."
         )
     options = RestoreOptions(replace=True, confirm=asked.target_cluster) if asked.replace_exist_indices else None
     try:
@@ -257,7 +259,7 @@ async def restore_snapshot(
 @router.delete("/index_snapshot/{snapshot_id}", summary="DeleteSnapshot: deleting a snapshot", response_class=Response)
 @serves(Snapshots.delete)
 async def delete_snapshot(found: CssCluster, snapshot_id: Annotated[str, Path(description="Snapshot ID")]) -> None:
-    """A snapshot that runs is stopped."""
+    """A running snapshot is stopped first."""
     try:
         with _css_errors():
             await found.service.snapshots.delete(found.cluster, snapshot_id)
@@ -268,7 +270,7 @@ async def delete_snapshot(found: CssCluster, snapshot_id: Annotated[str, Path(de
 @router.get("/index_snapshot/policy", summary="ShowAutoCreatePolicy: the policy of automatic snapshots")
 @serves(Right.READ)
 async def show_auto_create_policy(found: CssCluster) -> PolicyAnswer:
-    """With the settings of the snapshot function."""
+    """Includes the snapshot settings."""
     return PolicyAnswer.model_validate(found.cluster.snapshots)
 
 
@@ -280,7 +282,7 @@ async def show_auto_create_policy(found: CssCluster) -> PolicyAnswer:
 )
 @serves(Snapshots.configure)
 async def create_auto_create_policy(found: CssCluster) -> None:
-    """Shardlift takes automatic snapshots while `shardlift serve` runs."""
+    """Shardlift takes automatic snapshots while `shardlift serve` is running."""
     asked = css_parsed(PolicyBody, found.body)
     await _configure(found, _with_policy(found.cluster.snapshots, asked), delete=not asked.enable and asked.delete_auto)
 
@@ -293,7 +295,7 @@ async def create_auto_create_policy(found: CssCluster) -> None:
 )
 @serves(Snapshots.configure)
 async def update_snapshot_setting(found: CssCluster) -> None:
-    """Turns the snapshot function on."""
+    """Also enables snapshots."""
     asked = css_parsed(SettingBody, found.body)
     settings = replace(
         found.cluster.snapshots,
@@ -315,19 +317,19 @@ async def update_snapshot_setting(found: CssCluster) -> None:
 )
 @serves(Snapshots.configure)
 async def start_auto_setting(found: CssCluster) -> None:
-    """You need not call this: the first snapshot turns the function on as well."""
+    """Optional, because the first snapshot also enables snapshots."""
     await _configure(found, replace(found.cluster.snapshots, enabled=True))
 
 
 @router.delete("/index_snapshots", summary="StopSnapshot: turning the snapshot function off", response_class=Response)
 @serves(Snapshots.configure)
 async def stop_snapshot(found: CssCluster) -> None:
-    """No more automatic snapshots are taken. Those that exist stay."""
+    """Stops automatic snapshots. Existing snapshots are kept."""
     await _configure(found, replace(found.cluster.snapshots, enabled=False, automatic=False))
 
 
 @router.get(
-    "/vpcepservice/connections", summary="ShowVpcepConnection: always answers that the VPC endpoint service is off"
+    "/vpcepservice/connections", summary="ShowVpcepConnection: always reports that the VPC endpoint service is disabled"
 )
 @serves(Right.READ)
 async def show_vpcep_connection(found: CssCluster) -> Response:

@@ -27,7 +27,9 @@ def check_upgrade(cluster: Cluster) -> None:
     """Raise ApiError unless each zone has two nodes of each type that it has at all."""
     for (zone, kind), count in Counter((node.zone, node.instance_type) for node in cluster.nodes).items():
         if count < _IN_A_ZONE:
-            raise _refused(CHECK_FAILED, f"needs two nodes of each type in each zone, and {zone} has one {kind} node")
+            raise _refused(
+                CHECK_FAILED, f"requires two nodes of each type in each zone, and {zone} has one {kind} node"
+            )
 
 
 def check_retry(task: Task) -> None:
@@ -42,7 +44,7 @@ def check_abort(task: Task, cluster: Cluster, image: Image | None) -> None:
     crosses = task.kind is TaskKind.UPGRADING and image is not None and image.version != cluster.version
     if task.completed and (crosses or task.kind is TaskKind.AZ_MIGRATION):
         done = f"{len(task.completed)} of {len(task.total)}"
-        raise _refused(NOT_RETRYABLE, f"aborts such a task only before the first node is done, and {done} are")
+        raise _refused(NOT_RETRYABLE, f"aborts such a task only before the first node has finished, and {done} have")
 
 
 def check_zones(cluster: Cluster, asked: MigrateRequest) -> None:
@@ -51,17 +53,19 @@ def check_zones(cluster: Cluster, asked: MigrateRequest) -> None:
         return
     present, target = {node.zone for node in cluster.nodes}, {*listed(asked.target)}
     if left := sorted(present - target):
-        raise _refused(BAD_AZ, f"keeps all present zones in a {MULTI_AZ_CHANGE}, and target_az lacks {left[0]}")
+        raise _refused(
+            BAD_AZ, f"keeps all current zones in a {MULTI_AZ_CHANGE}, and target_az does not include {left[0]}"
+        )
     if len(target) > _ZONES_MAX:
-        raise _refused(BAD_AZ, f"has at most {_ZONES_MAX} zones for a cluster, and target_az has {len(target)}")
+        raise _refused(BAD_AZ, f"allows at most {_ZONES_MAX} zones per cluster, and target_az has {len(target)}")
     if len(present) > 1:
         return
     if asked.inst_type != "all":
-        raise _refused(BAD_PARAMETER, "spreads a cluster of one zone only with the inst_type all")
+        raise _refused(BAD_PARAMETER, "spreads a single-zone cluster only with the inst_type all")
     data = sum(node.instance_type in _WITH_DATA for node in cluster.nodes)
     if len(target) == _TWO_ZONES and data < _IN_A_ZONE * len(target):
         raise _refused(
-            CHECK_FAILED, f"goes from one zone to two only with two data nodes in each, and there are {data}"
+            CHECK_FAILED, f"expands from one zone to two only with two data nodes in each, and there are {data}"
         )
 
 
@@ -79,4 +83,4 @@ def check_kind(kind: TaskKind) -> None:
 
 
 def _refused(row: Row, what: str) -> ApiError:
-    return ApiError(row, f"CSS {what}. This emulator is strict, so it refuses that, too.")
+    return ApiError(row, f"CSS {what}. This emulator is in strict mode, so it also rejects the request.")

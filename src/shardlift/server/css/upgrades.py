@@ -60,7 +60,7 @@ async def upgrade_detail(
     limit: Limit = 10,
     action_mode: Annotated[
         Literal["UPGRADING", "AZ_MIGRATION", "REPLACING", "REBOOTING"],
-        Query(description="Kind of the tasks to be shown; the last two are Shardlift's own words"),
+        Query(description="Kind of tasks to show; the last two are specific to Shardlift"),
     ] = "UPGRADING",
 ) -> Response:
     """The cluster's tasks, newest first, each with the 13 sub-steps of the node being upgraded."""
@@ -91,7 +91,10 @@ async def list_images(
     offset: Annotated[Annotated[int, Field(ge=0)], Whole, Query(description="0-based index of the first image")] = 0,
     limit: Annotated[Counted, Whole, Query(description="Images per page")] = _PAGE_MAX,
 ) -> ImageList:
-    """Target images, the most recommended first. All on one page by default: Terraform looks at no other."""
+    """Target images, most recommended first.
+
+    By default, all are on one page, because Terraform reads only the first.
+    """
     if upgrade_type not in UPGRADE_TYPES:
         raise ApiError(BAD_PARAMETER, f"upgrade_type: must be one of {', '.join(UPGRADE_TYPES)}.")
     if upgrade_type == "same" and request.app.state.emulation is not None:
@@ -111,11 +114,13 @@ async def list_images(
 async def upgrade_core(
     request: Request,
     found: CssCluster,
-    inst_type: Annotated[str, Path(description="`all`: an upgrade takes every node")],
+    inst_type: Annotated[str, Path(description="`all`: an upgrade covers every node")],
 ) -> None:
-    """With the empty 200, the task exists and is RUNNING. If the hosts need more than 50 s, the task prepares them."""
+    """When the empty 200 response is sent, the task exists and is RUNNING. If preparing the hosts takes more than 50 s,
+    the task finishes that.
+    """
     if inst_type != "all":
-        raise ApiError(BAD_NODE_TYPE, "inst_type must be all: an upgrade takes every node.")
+        raise ApiError(BAD_NODE_TYPE, "inst_type must be all: an upgrade covers every node.")
     asked = css_parsed(schemas.UpgradeCoreBody, found.body)
     try:
         image = found.service.backend.target(found.cluster, asked.target_image_id)
@@ -154,9 +159,9 @@ async def upgrade_core(
 async def retry_upgrade_task(
     request: Request,
     found: CssCluster,
-    action_id: Annotated[str, Path(description="Task ID, as the upgrade details show it")],
+    action_id: Annotated[str, Path(description="Task ID, as shown in the upgrade details")],
     retry_mode: Annotated[
-        Literal["abort", ""] | None, Query(description="abort: end the task instead; the body may contain it as well")
+        Literal["abort", ""] | None, Query(description="abort: end the task instead; can also be sent in the body")
     ] = None,
 ) -> None:
     """The task continues at the first sub-step that has not succeeded. You can safely send this request twice."""
@@ -195,7 +200,7 @@ async def _begin(request: Request, found: Located, one_by_one: UpgradeRequest, b
         reason = f"batch_size is {batch_size}, but the cluster's strategy {strategy} stops one node at a time"
     await found.service.upgrade(one_by_one, found.project_id, patience=patience)
     if reason:
-        remedy = "`shardlift docs strategies#batches` says when nodes form a batch"
+        remedy = "see `shardlift docs strategies#batches` for when nodes can form a batch"
         _log.warning("no_batches", cluster=found.cluster.name, reason=reason, remedy=remedy)
 
 

@@ -29,12 +29,15 @@ async def scoped(
     caller: Annotated[Caller, Depends(authenticate)],
     project: Annotated[
         str | None,
-        Query(description="Project by id or name, `*` for all; the key's own by default. Others need an administrator"),
+        Query(
+            description="Project ID or name, or `*` for all. Defaults to the key's project; others require an "
+            "administrator"
+        ),
     ] = None,
 ) -> Caller:
     """Return the caller with the scope of the request. 403 if they may not choose it, or not use this route."""
     if project is not None and not (project and project == caller.project_id):  # the owner of the home has no project
-        require(Right.MANAGE_PROJECTS, "name another project")
+        require(Right.MANAGE_PROJECTS, "access a different project")
         caller = replace(caller, scope=None if project == ALL_PROJECTS else await caller.service.project_id(project))
     permit_route(request)
     return caller
@@ -43,7 +46,7 @@ async def scoped(
 SignedIn = Annotated[Caller, Depends(scoped)]
 
 
-ClusterRef = Annotated[str, Path(description="Id of the cluster, or its name")]
+ClusterRef = Annotated[str, Path(description="Cluster ID or name")]
 
 
 async def located(cluster: ClusterRef, caller: SignedIn) -> Located:
@@ -57,7 +60,7 @@ async def located(cluster: ClusterRef, caller: SignedIn) -> Located:
         if caller.level >= Level.ADMINISTRATOR:
             error.remedy = near or error.remedy
             raise
-    raise NotFoundError("no such cluster", remedy=near or "GET /api/v1/clusters lists yours")
+    raise NotFoundError("cluster not found", remedy=near or "GET /api/v1/clusters lists your clusters")
 
 
 async def checkable(cluster: ClusterRef, caller: SignedIn) -> Located:
@@ -67,7 +70,7 @@ async def checkable(cluster: ClusterRef, caller: SignedIn) -> Located:
     return found
 
 
-TaskRef = Annotated[str, Path(description="Id of the task, the start of it, or its cluster's name")]
+TaskRef = Annotated[str, Path(description="Task ID or its prefix, or a cluster name")]
 
 
 async def task_of_caller(task_id: TaskRef, caller: SignedIn) -> Task:
@@ -90,7 +93,7 @@ async def _task(ref: str, caller: Caller, *, unfinished: bool) -> Task:
         if caller.level >= Level.ADMINISTRATOR:
             raise
         near = await caller.service.suggest_cluster(ref, caller.scope)
-    raise NotFoundError("no such task", remedy=near or "GET /api/v1/clusters/{cluster}/tasks lists a cluster's")
+    raise NotFoundError("task not found", remedy=near or "GET /api/v1/clusters/{cluster}/tasks lists a cluster's tasks")
 
 
 async def ref_of(caller: Caller, task: Task, cluster_name: str) -> str:
@@ -113,4 +116,4 @@ async def one_project(caller: Caller) -> str:
         return caller.scope
     if caller.level is Level.OWNER:
         return await default_project(caller.service)
-    raise UsageError("the request names no project", field="project", remedy="add `?project=NAME` to the URL")
+    raise UsageError("the request does not specify a project", field="project", remedy="add `?project=NAME` to the URL")

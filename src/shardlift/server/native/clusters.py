@@ -33,16 +33,16 @@ def _read_mib(value: object) -> int:
 
 
 class SimulationBody(BaseModel):
-    """Data and speed of a simulated cluster."""
+    """Data size and speed of a simulated cluster."""
 
     model_config = ConfigDict(extra="forbid")
 
     data_bytes: Annotated[int, BeforeValidator(size)] = Field(
         default=2**30, ge=0, le=2**60, description="Size of all primaries"
     )
-    indices: int = Field(default=5, ge=0, le=100_000, description="Indices that have this data")
-    replicas: int | None = Field(default=None, ge=0, le=1000, description="Replicas of each shard; null for the usual")
-    speed: float = Field(default=60, description="Seconds of the cluster's time that pass in one second")
+    indices: int = Field(default=5, ge=0, le=100_000, description="Number of indices")
+    replicas: int | None = Field(default=None, ge=0, le=1000, description="Replicas per shard; null for the default")
+    speed: float = Field(default=60, description="Simulated seconds per real second")
 
 
 class CreateBody(BaseModel):
@@ -50,54 +50,56 @@ class CreateBody(BaseModel):
 
     model_config = ConfigDict(extra="forbid")
 
-    name: str = Field(description="4 to 32 letters, digits, - or _, beginning with a letter")
-    image: ImageRef = Field(description="Image that its nodes run: `opensearch:3.4.0` or an image id")
+    name: str = Field(description="4 to 32 letters, digits, - or _, starting with a letter")
+    image: ImageRef = Field(description="Image that its nodes run: `opensearch:3.4.0` or an image ID")
     nodes: dict[InstanceType, int] = Field(
-        default={InstanceType.ESS: 3}, description="How many nodes of each type", examples=[{"ess": 3, "ess-master": 3}]
+        default={InstanceType.ESS: 3},
+        description="Number of nodes of each type",
+        examples=[{"ess": 3, "ess-master": 3}],
     )
     zones: Annotated[tuple[str, ...], BeforeValidator(listed)] = Field(
-        default=("zone-a",), description="Zones; the nodes are dealt to them in turn"
+        default=("zone-a",), description="Zones, assigned to the nodes in turn"
     )
     driver: Annotated[str, BeforeValidator(spelled)] = Field(
         default="local", description="`local` for real nodes on the server's machine, or `sim`"
     )
-    strategy: Strategy = Field(default=Strategy.AUTO, description="How its nodes are upgraded by default")
+    strategy: Strategy = Field(default=Strategy.AUTO, description="Default upgrade strategy")
     heap_mib: Annotated[int, BeforeValidator(_read_mib)] | None = Field(
-        default=None, ge=1, le=2**20, description="Heap of each node; null for the usual"
+        default=None, ge=1, le=2**20, description="Heap size of each node; null for the default"
     )
-    simulation: SimulationBody | None = Field(default=None, description="Only for `sim`; null for the usual")
+    simulation: SimulationBody | None = Field(default=None, description="Only for `sim`; null for the defaults")
 
 
 class HookBody(BaseModel):
-    """How clients are led away from a node before it stops. Each kind has fields of its own."""
+    """How to remove a node from the load balancer before it stops. Each kind has its own fields."""
 
     model_config = ConfigDict(extra="forbid")
 
-    kind: HookKind = Field(description="What is called")
+    kind: HookKind = Field(description="Type of hook")
     command: tuple[str, ...] = Field(default=(), description="Program and arguments; {action} and {node} or {address}")
     url: str = Field(default="", description="URL, with the same placeholders")
     method: str = Field(default="POST", description="POST, PUT or PATCH")
     headers: list[str] = Field(default=[], description="Headers for http, each as `Name: value`")
     socket: str = Field(default="", description="Runtime socket of HAProxy: its path, or HOST:PORT")
     backends: tuple[str, ...] = Field(default=(), description="Backends of HAProxy")
-    types: tuple[InstanceType, ...] = Field(default=USUAL_TYPES, description="Types of nodes that clients are led to")
-    timeout_s: Seconds = Field(default=10, description="Bound of one call, seconds")
-    in_flight_timeout_s: Seconds = Field(
-        default=60, description="Bound of the wait until nothing is in flight, seconds"
+    types: tuple[InstanceType, ...] = Field(default=USUAL_TYPES, description="Node types that receive client traffic")
+    timeout_s: Seconds = Field(default=10, description="Timeout for each call, in seconds")
+    in_flight_timeout_s: Seconds = Field(default=60, description="Timeout for in-flight requests, in seconds")
+    leftovers: Leftovers = Field(
+        default=Leftovers.FAIL, description="What the task does if requests are still in flight after the timeout"
     )
-    leftovers: Leftovers = Field(default=Leftovers.FAIL, description="What the task does if that wait was in vain")
 
 
 class HookAnswer(Document):
-    """The hook that the cluster has now."""
+    """The cluster's current hook."""
 
-    cluster_id: str = Field(validation_alias=AliasPath("cluster", "id"), description="Cluster id")
+    cluster_id: str = Field(validation_alias=AliasPath("cluster", "id"), description="Cluster ID")
     name: str = Field(validation_alias=AliasPath("cluster", "name"), description="Cluster name")
     traffic_hook: TrafficHookDocument | None = Field(
         validation_alias=AliasPath("cluster", "traffic_hook"), description="The hook, without secrets; null for none"
     )
     left_out: list[str] = Field(
-        validation_alias="out", description="Nodes that an earlier hook has taken out of the load balancer"
+        validation_alias="out", description="Nodes that an earlier hook removed from the load balancer"
     )
     tried: bool = Field(description="Whether the load balancer has confirmed every node")
 
@@ -117,14 +119,14 @@ async def create_cluster(caller: SignedIn) -> OperationDocument:
 @router.delete("/{cluster}", summary="Deletes a cluster", status_code=202)
 @serves(Service.begin_delete)
 async def delete_cluster(found: OfCluster) -> OperationDocument:
-    """Only for administrators. Stops all nodes and removes their data. Refused while a task runs on the cluster."""
+    """Only for administrators. Stops all nodes and deletes their data. Refused while a task is running."""
     return OperationDocument.model_validate(await found.service.begin_delete(found.cluster))
 
 
 @router.put("/{cluster}/hook", summary="Sets the traffic hook of a cluster", openapi_extra=body_of(HookBody))
 @serves(Service.set_hook)
 async def set_hook(found: OfCluster) -> HookAnswer:
-    """Only for the owner of the home: the server runs this program, or calls this address."""
+    """Only for the owner of the state directory, because the server runs this program or calls this URL."""
     body = native_parsed(HookBody, found.body)
     given = body.model_dump(exclude={"command"}) | {"headers": tuple(_header(one) for one in body.headers)}
     hook = TrafficHook(argv=body.command, **given)
@@ -134,12 +136,12 @@ async def set_hook(found: OfCluster) -> HookAnswer:
 @router.delete("/{cluster}/hook", summary="Removes the traffic hook of a cluster")
 @serves(Service.set_hook)
 async def remove_hook(found: OfCluster) -> HookAnswer:
-    """Only for the owner of the home. Clients are not led away any more."""
+    """Only for the owner of the state directory. Nodes are no longer removed from the load balancer."""
     return HookAnswer.model_validate(await found.service.set_hook(found.cluster.id, None))
 
 
 def _header(text: str) -> tuple[str, str]:
     name, colon, value = text.partition(":")
     if not colon:  # the text may be a secret, so no error shows it
-        raise UsageError("a header has no colon", field="headers", remedy="give it as `Name: value`")
+        raise UsageError("a header has no colon", field="headers", remedy="specify it as `Name: value`")
     return name.strip(), value.strip()

@@ -28,25 +28,27 @@ from shardlift.summary.of_comparison import comparison_summary, places
 
 router = APIRouter(prefix="/api/v1/clusters/{cluster}/comparisons", tags=["native"])
 
-Ref = Annotated[str, Path(description="Id of the comparison, or `last`", max_length=36, pattern=r"^[\w-]+$")]
-WithValues = Annotated[bool, Query(description="Add values of documents and queries; only for the owner of the home")]
+Ref = Annotated[str, Path(description="Comparison ID, or `last`", max_length=36, pattern=r"^[\w-]+$")]
+WithValues = Annotated[
+    bool, Query(description="Include document and query values; only for the owner of the state directory")
+]
 
 
 class SkippedLines(BaseModel):
-    """Log lines that the client has removed for one reason."""
+    """Log lines that the client removed for the same reason."""
 
     reason: Skip = Field(description="Why")
-    count: PositiveInt = Field(description="How many")
+    count: PositiveInt = Field(description="Count")
     names: list[Annotated[str, Field(pattern=r"^[0-9]{1,15}$")]] = Field(max_length=100, description="The first lines")
 
 
 class SamplingBody(BaseModel):
-    """What the client has removed from a slow log."""
+    """What the client removed from a slow log."""
 
     gaps: list[tuple[PositiveInt, PositiveInt]] = Field(
         default=[], description="Pairs of a line in `queries` and the number of lines removed before it"
     )
-    skipped: list[SkippedLines] = Field(default=[], max_length=len(Skip), description="By their reason")
+    skipped: list[SkippedLines] = Field(default=[], max_length=len(Skip), description="Grouped by reason")
 
 
 class CompareBody(BaseModel):
@@ -54,13 +56,17 @@ class CompareBody(BaseModel):
 
     model_config = ConfigDict(extra="forbid")
 
-    image: ImageRef = Field(description="The release that is to give the same answers")
+    image: ImageRef = Field(description="The version to compare with")
     indices: list[Annotated[str, Field(max_length=255)]] = Field(
         default=[], max_length=100, description="Names or patterns; by default one index of each shape"
     )
-    on: str = Field(default="", max_length=255, description="Node whose host has the sandbox; by default one with room")
+    on: str = Field(
+        default="",
+        max_length=255,
+        description="Node whose host runs the sandbox; by default, one with enough resources",
+    )
     listen_s: float | None = Field(
-        default=None, ge=0, description="Catch searches so long; by default while the sandbox starts"
+        default=None, ge=0, description="How long to capture live searches; by default, while the sandbox starts"
     )
     queries: str | None = Field(default=None, description="The text of a query file, in any supported format")
     sampling: SamplingBody = Field(default_factory=SamplingBody, description="Only if `queries` is a sample of a log")
@@ -68,57 +74,57 @@ class CompareBody(BaseModel):
         default=[], max_length=20, description="Which findings fail the `gate`, such as `application`"
     )
     values: bool = Field(
-        default=False, description="Keep examples with values in memory, for ten minutes after the end"
+        default=False, description="Keep examples with values in memory for ten minutes after the comparison"
     )
 
 
 class OmittedDocument(Document):
-    """What was left out for one reason."""
+    """Items that were skipped for the same reason."""
 
     reason: str = Field(description="Why")
-    count: int = Field(description="How many")
+    count: int = Field(description="Count")
     names: list[str] = Field(description="The first indices, or lines of the queries")
 
 
 class CopiedDocument(Document):
-    """An index that the sandbox had."""
+    """An index that was copied to the sandbox."""
 
-    index: str = Field(description="Its name")
+    index: str = Field(description="Name")
     documents: int = Field(description="Documents in the sandbox")
     snapshot: str = Field(description="The snapshot that it came from; empty for a sample")
 
 
 class ExampleDocument(Document):
-    """One query and both answers, with values."""
+    """One query and both responses, with values."""
 
     request: str = Field(description="The request")
-    old: str = Field(description="What differs, in the answer of the present version")
-    new: str = Field(description="The same for the target")
+    old: str = Field(description="The differing part of the current version's response")
+    new: str = Field(description="The differing part of the target version's response")
 
 
 class DifferenceDocument(Document):
-    """All queries that differ for one cause."""
+    """All queries that differ for the same cause."""
 
     change: Change = Field(description="What differs")
-    breaks: bool = Field(description="Whether something fails, or finds other documents")
-    title: str = Field(description="For people")
+    breaks: bool = Field(description="Whether something fails, or matches different documents")
+    title: str = Field(description="Human-readable title")
     indices: list[str] = Field(description="The first indices")
     fields: list[str] = Field(description="The first fields")
-    queries: dict[Origin, int] = Field(description="How many, by their origin")
+    queries: dict[Origin, int] = Field(description="Number of queries, by origin")
     lines: list[int] = Field(description="The first lines in `queries` of the request")
     objects: list[str] = Field(description="The stored objects that these queries use")
     application: bool = Field(description="False if only generated queries show it")
     alters_results: bool = Field(description="Whether it is more than a change of scores, a warning or a slowdown")
     places: dict[str, Text] = Field(description="Where it was seen, as text")
     shape: str = Field(description="One of the queries, without values")
-    old: str = Field(description="What the present version has answered to it, without values")
-    new: str = Field(description="The same for the target")
-    remedy: str = Field(description="What to do")
-    example: ExampleDocument | None = Field(description="Null unless the request asks for values, and they were kept")
+    old: str = Field(description="The current version's response, without values")
+    new: str = Field(description="The target version's response, without values")
+    remedy: str = Field(description="The remedy")
+    example: ExampleDocument | None = Field(description="Null unless values were requested and are still available")
 
 
 class TallyDocument(Document):
-    """Numbers of requests."""
+    """Request counts."""
 
     compared: int = Field(description="Ran on both versions")
     different: int = Field(description="Failed on the target, or returned different results")
@@ -131,35 +137,39 @@ class ComparisonGate(Document):
     """The result for the selected findings."""
 
     fail_on: list[str] = Field(description="As in the request")
-    passed: bool = Field(description="Decides the exit code of the command")
-    failures: list[str] = Field(description="Why it has not passed")
+    passed: bool = Field(description="Determines the command's exit code")
+    failures: list[str] = Field(description="Why the gate failed")
 
 
 class ComparisonDocument(Document):
-    """A comparison. The lists are empty until `status` is SUCCESS, which only says that it has a verdict."""
+    """A comparison. The lists are empty until `status` is SUCCESS, which only means that it has a result."""
 
-    comparison_id: str = Field(description="Its id, and that of its operation")
-    cluster_id: str = Field(description="Cluster id")
-    status: Literal["RUNNING", "SUCCESS", "FAILED"] = Field(description="How far it is")
+    comparison_id: str = Field(description="ID of the comparison and its operation")
+    cluster_id: str = Field(description="Cluster ID")
+    status: Literal["RUNNING", "SUCCESS", "FAILED"] = Field(description="Status")
     operation: OperationDocument = Field(description="Its progress, or its error")
-    source: str = Field(serialization_alias="from", description="The present release")
+    source: str = Field(serialization_alias="from", description="The current version")
     target: str = Field(serialization_alias="to", description="The target")
-    node: str = Field(description="The sandbox is on the host of this node")
-    ok: bool | None = Field(description="Whether queries ran and no difference `breaks`; null without a verdict")
-    summary: SummaryDocument | None = Field(description="The verdict for people")
-    differences: list[DifferenceDocument] = Field(description="Those of the application first, then the worst")
-    gate: ComparisonGate | None = Field(description="Null without `fail_on` or without a verdict")
-    tallies: dict[Source, TallyDocument] = Field(description="By what the requests test")
-    compared: dict[Origin, int] = Field(description="How many queries both versions have answered, by their origin")
-    copied: list[CopiedDocument] = Field(description="The data")
-    indices_left_out: list[OmittedDocument] = Field(description="By their reason")
-    queries_left_out: list[OmittedDocument] = Field(description="By their reason; unread lines are there at once")
-    objects_left_out: list[OmittedDocument] = Field(description="Stored objects that did not run, by their reason")
-    notes: list[str] = Field(description="What went wrong with the data, such as a snapshot that did not restore")
+    node: str = Field(description="The node whose host runs the sandbox")
+    ok: bool | None = Field(description="Whether queries ran and no difference `breaks`; null without a result")
+    summary: SummaryDocument | None = Field(description="Human-readable result")
+    differences: list[DifferenceDocument] = Field(
+        description="Those that affect the application first, then by severity"
+    )
+    gate: ComparisonGate | None = Field(description="Null without `fail_on` or without a result")
+    tallies: dict[Source, TallyDocument] = Field(description="Grouped by what the requests test")
+    compared: dict[Origin, int] = Field(description="Number of queries that ran on both versions, by origin")
+    copied: list[CopiedDocument] = Field(description="The copied indices")
+    indices_left_out: list[OmittedDocument] = Field(description="Grouped by reason")
+    queries_left_out: list[OmittedDocument] = Field(
+        description="Grouped by reason; unreadable lines are listed immediately"
+    )
+    objects_left_out: list[OmittedDocument] = Field(description="Stored objects that did not run, grouped by reason")
+    notes: list[str] = Field(description="Problems with the data, such as a snapshot that failed to restore")
 
 
 class ComparisonReport(Document):
-    html: str = Field(description="One HTML file that needs no server")
+    html: str = Field(description="A self-contained HTML file")
 
 
 def _document(found: Located, job: Job, examples: Sequence[Example] | None = None) -> ComparisonDocument:
@@ -184,10 +194,12 @@ def _document(found: Located, job: Job, examples: Sequence[Example] | None = Non
     )
 
 
-@router.post("", summary="Compares the answers of a new version", status_code=202, openapi_extra=body_of(CompareBody))
+@router.post(
+    "", summary="Compares query results with a new version", status_code=202, openapi_extra=body_of(CompareBody)
+)
 @serves(Comparisons.begin)
 async def begin_comparison(found: OfCluster) -> ComparisonDocument:
-    """Only for the owner of the home. The cluster is only read. Follow it, or abort it, as an operation."""
+    """Only for the owner of the state directory. The cluster is only read. Follow or abort it as an operation."""
     body = native_parsed(CompareBody, found.body)
     request = CompareRequest(
         body.image,
@@ -203,17 +215,17 @@ async def begin_comparison(found: OfCluster) -> ComparisonDocument:
     return _document(found, await found.service.comparisons.begin(found.cluster, request))
 
 
-@router.get("/{comparison}", summary="A comparison, and its verdict")
+@router.get("/{comparison}", summary="A comparison and its result")
 @serves(Comparisons.find)
 async def show_comparison(found: OfCluster, comparison: Ref, values: WithValues = False) -> ComparisonDocument:
-    """It has no values of documents or queries, unless both this request and the one that began it ask for them."""
+    """Includes document and query values only if both this request and the one that started it ask for them."""
     return _document(found, *await _found(found, comparison, values=values))
 
 
-@router.get("/{comparison}/report", summary="The report on a comparison")
+@router.get("/{comparison}/report", summary="The report for a comparison")
 @serves(Comparisons.find)
 async def show_comparison_report(found: OfCluster, comparison: Ref, values: WithValues = False) -> ComparisonReport:
-    """The page of the verdict, as a file."""
+    """The result page, as a file."""
     from shardlift.server.web.reports import comparison_report  # noqa: PLC0415 - slow to import, and rarely needed
 
     return ComparisonReport(html=comparison_report(found.cluster, *await _found(found, comparison, values=values)))

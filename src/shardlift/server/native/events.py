@@ -40,18 +40,18 @@ _BEAT = ServerSentEvent(comment="ping")
 _EVENT = {
     "type": "object",
     "properties": {
-        "event": {"type": "string", "enum": ["cluster", "step", "task", "end"], "description": "What has changed"},
-        "id": {"type": "string", "description": "Send the last one as `Last-Event-ID` to continue after it"},
+        "event": {"type": "string", "enum": ["cluster", "step", "task", "end"], "description": "Event type"},
+        "id": {"type": "string", "description": "Send the last ID as `Last-Event-ID` to resume after it"},
         "data": {
             "type": "string",
             "description": "JSON: the cluster, the sub-step, or the task without `batches` and `steps`",
         },
-        "retry": {"type": "integer", "description": "Milliseconds to wait before coming back"},
+        "retry": {"type": "integer", "description": "Milliseconds to wait before reconnecting"},
     },
 }
 _STREAM: dict[int | str, dict[str, Any]] = {
     200: {
-        "description": "Events, until the task has ended or the client leaves",
+        "description": "Events, until the task ends or the client disconnects",
         "content": {"text/event-stream": {"schema": _EVENT}},
     }
 }
@@ -76,7 +76,7 @@ async def _slot(request: Request, caller: SignedIn) -> AsyncIterator[None]:
 
 LastEvent = Annotated[
     str | None,
-    Header(alias="Last-Event-ID", description="Continue after this event; browsers send this header by themselves"),
+    Header(alias="Last-Event-ID", description="Resume after this event; browsers send this header automatically"),
 ]
 
 
@@ -86,10 +86,10 @@ async def _revision(last_event_id: LastEvent = None) -> int:
         return _FRESH
     if not (last_event_id.isascii() and last_event_id.isdigit() and len(last_event_id) <= 18):  # noqa: PLR2004  (fits)
         raise UsageError(
-            "Last-Event-ID is not an id of this stream",
+            "Last-Event-ID does not belong to this stream",
             field="Last-Event-ID",
             value=last_event_id,
-            remedy="leave it out to start from the beginning",
+            remedy="omit it to start from the beginning",
         )
     return int(last_event_id)
 
@@ -111,10 +111,10 @@ async def _task_and_revision(last_event_id: LastEvent = None) -> tuple[str, int]
 )
 @serves(Right.READ)
 async def task_events(caller: SignedIn, task: OfTask, seen: Annotated[int, Depends(_revision)]) -> EventStream:
-    """Sends `step` for each changed sub-step, then `task` with the id, and `end` once the task is no longer RUNNING.
+    """Sends `step` for each changed sub-step, then `task` with the ID, and `end` once the task is no longer RUNNING.
 
-    After 15 seconds without a change, the server sends a comment. A client that comes back with `Last-Event-ID` gets
-    each sub-step that has changed since, once. After an hour the stream ends without `end`.
+    After 15 seconds without a change, the server sends a comment. A client that reconnects with `Last-Event-ID`
+    receives each sub-step that has changed since, once. After an hour, the stream closes without `end`.
     """
     return EventStream(_encoded(_task_events(caller, task, seen)))
 
@@ -153,9 +153,9 @@ async def _task_events(caller: Caller, task: Task, seen: int) -> AsyncIterator[S
 async def cluster_events(
     found: OfCluster, last: Annotated[tuple[str, int], Depends(_task_and_revision)]
 ) -> EventStream:
-    """Sends `cluster` first and when a task begins or ends, and the `step` and `task` events of its tasks.
+    """Sends `cluster` first and whenever a task starts or ends, and the `step` and `task` events of its tasks.
 
-    The stream begins with the newest task and continues with later ones. After an hour it ends: come back with
+    The stream starts with the latest task and continues with later ones. It closes after an hour: reconnect with
     `Last-Event-ID`.
     """
     return EventStream(_encoded(_cluster_events(found, last)))

@@ -33,18 +33,18 @@ router = APIRouter(prefix="/api/v1", tags=["native"])
 
 
 class AccessBody(BaseModel):
-    """How to reach a cluster's REST API, and how to log in."""
+    """How to reach and authenticate to a cluster's REST API."""
 
     model_config = ConfigDict(extra="forbid")
 
     urls: Annotated[list[str], BeforeValidator(addresses.cluster_urls)] = Field(
-        min_length=1, max_length=100, description="URLs of nodes or of a proxy; any may answer"
+        min_length=1, max_length=100, description="URLs of nodes or a proxy; any of them may be used"
     )
-    authorization: str | None = Field(default=None, description="The HTTP header of that name; null for no login")
+    authorization: str | None = Field(default=None, description="The Authorization header; null for no authentication")
     client_pem: str | None = Field(default=None, description="Client certificate and private key, as PEM")
-    ca_pem: str | None = Field(default=None, description="Certificates of authorities to trust, as PEM")
+    ca_pem: str | None = Field(default=None, description="CA certificates to trust, as PEM")
     fingerprint: Annotated[str, BeforeValidator(addresses.fingerprint)] | None = Field(
-        default=None, description="SHA-256 of the one certificate to trust"
+        default=None, description="SHA-256 fingerprint of the certificate to trust"
     )
     unverified: bool = Field(default=False, description="Whether to accept any certificate")
 
@@ -63,16 +63,16 @@ class SpareHostBody(BaseModel):
     """A host to which nodes may move."""
 
     model_config = ConfigDict(extra="forbid")
-    zone: str = Field(min_length=1, max_length=64, description="The zone that its nodes are in")
+    zone: str = Field(min_length=1, max_length=64, description="Zone of the host")
 
 
-Host = Annotated[str, Path(description="Name or address, as Shardlift reaches it over SSH", max_length=255)]
+Host = Annotated[str, Path(description="Name or address, as used for SSH", max_length=255)]
 
 
 class ExistingBody(AccessBody):
-    """The check of an existing cluster. Nothing of it is stored."""
+    """A check of an existing cluster. Nothing is stored."""
 
-    image: ImageRef = Field(default="", description="Target; by default the newest release that one hop reaches")
+    image: ImageRef = Field(default="", description="Target; by default, the latest version within one hop")
     strategy: Strategy = Field(default=Strategy.AUTO, description="Upgrade strategy")
     batch_size: int = Field(default=1, ge=1, le=1000, description="Nodes that are upgraded at the same time")
     backup_check: bool = Field(default=False, description="Refuse unless every index is in a successful snapshot")
@@ -83,20 +83,20 @@ class ExistingAnswer(CheckAnswer):
     """The result of the check. Nothing was changed or stored."""
 
     cluster: str = Field(description="Name of the cluster")
-    running: list[str] = Field(description="Releases that run there, the oldest first")
-    target: str = Field(description="Release to go to")
-    nodes: int = Field(description="How many nodes it has")
-    upgraded: int = Field(description="How many of them run the target already")
-    restarting: str | None = Field(description="Why someone seems to be restarting its nodes now; null if nobody does")
-    refused: list[str] = Field(description="What the check could not read, because the login lacks a privilege")
-    indices: int = Field(description="How many indices it has")
-    shards: int = Field(description="How many shard copies it has")
+    running: list[str] = Field(description="Running versions, oldest first")
+    target: str = Field(description="Target version")
+    nodes: int = Field(description="Number of nodes")
+    upgraded: int = Field(description="Number of nodes that already run the target version")
+    restarting: str | None = Field(description="Evidence that its nodes are being restarted; null if there is none")
+    refused: list[str] = Field(description="What the check could not read, because the account lacks a privilege")
+    indices: int = Field(description="Number of indices")
+    shards: int = Field(description="Number of shard copies")
     duration_low_s: float | None = Field(description="Lower end of the estimated duration; null without a plan")
-    duration_high_s: float | None = Field(description="Upper end")
+    duration_high_s: float | None = Field(description="Upper end of the estimated duration")
     adopt_with: str | None = Field(
         default=None, description="`compose` for containers, `here` for nodes on the server's machine; otherwise null"
     )
-    is_local: bool = Field(default=False, description="Whether the URL leads to the server's machine")
+    is_local: bool = Field(default=False, description="Whether the URL points to the server's machine")
 
     @classmethod
     def about(cls, report: ExistingReport) -> ExistingAnswer:
@@ -125,8 +125,10 @@ class SshBody(BaseModel):
 
     model_config = ConfigDict(extra="forbid")
 
-    user: str | None = Field(default=None, min_length=1, max_length=64, description="User; null: as configured there")
-    sudo_password: str | None = Field(default=None, description="Only for hosts where sudo wants one")
+    user: str | None = Field(
+        default=None, min_length=1, max_length=64, description="SSH user; null for the one in the SSH configuration"
+    )
+    sudo_password: str | None = Field(default=None, description="Only for hosts where sudo requires a password")
 
 
 class ComposeBody(BaseModel):
@@ -139,19 +141,19 @@ class ComposeBody(BaseModel):
 
 
 class AdoptBody(AccessBody):
-    """An existing cluster that Shardlift shall know. The login is stored, encrypted."""
+    """An existing cluster to register with Shardlift. The credentials are stored encrypted."""
 
-    name: str = Field(description="1 to 32 letters, digits, - . or _, beginning with a letter")
-    ssh: SshBody | None = Field(default=None, description="Login on the hosts; null if Shardlift may not work there")
+    name: str = Field(description="1 to 32 letters, digits, - . or _, starting with a letter")
+    ssh: SshBody | None = Field(default=None, description="SSH access to the hosts; null for no host access")
     urls: Annotated[list[str], BeforeValidator(addresses.cluster_urls)] = Field(
         default=[], max_length=100, description="URLs of nodes or of a proxy; optional only with `compose`"
     )
     here: bool = Field(
-        default=False, description="The nodes run on the server's machine. Of `ssh`, only `sudo_password` is used"
+        default=False, description="The nodes run on the server's machine. Only `sudo_password` in `ssh` is used"
     )
     compose: ComposeBody | None = Field(default=None, description="The project that runs the nodes")
     replace: bool = Field(
-        default=False, description="If the name belongs to another cluster, forget that one with its tasks and settings"
+        default=False, description="If another cluster has this name, forget that cluster with its tasks and settings"
     )
 
     def access(self) -> Access:
@@ -164,48 +166,50 @@ class PlaceDocument(Document):
     """Where a node is installed."""
 
     installed_as: str = Field(description="deb, rpm, archive, docker and so on; empty if unknown")
-    folders: dict[str, str] = Field(description="Its folders by name: home, data, logs")
+    folders: dict[str, str] = Field(description="Its directories by name: home, data, logs")
 
 
 class AdoptedAnswer(Document):
-    """The adopted cluster. Nothing was changed there."""
+    """The adopted cluster, which was not changed."""
 
-    cluster: ClusterDocument = Field(description="The cluster as Shardlift now knows it")
+    cluster: ClusterDocument = Field(description="The registered cluster")
     places: dict[str, PlaceDocument] = Field(description="Where each node is installed, by its name")
     silent: list[str] = Field(
-        description="Nodes that do not answer at their own URL; Shardlift sees them through others"
+        description="Nodes that do not respond at their own URL; Shardlift sees them through other nodes"
     )
-    reached: int = Field(description="How many nodes answer at their own URL, or at one of the request")
+    reached: int = Field(description="Number of nodes that respond at their own URL, or at one from the request")
 
 
 class HostDocument(Document):
-    """The host of one node: how the engine is installed there, and what an upgrade would meet."""
+    """The host of one node: how the engine is installed, and what could affect an upgrade."""
 
     kind: str = Field(validation_alias=AliasPath("installed", "kind"), description="deb, rpm, archive or compose")
     package: str = Field(validation_alias=AliasPath("installed", "package"), description="Name of the package")
-    version: str = Field(validation_alias=AliasPath("installed", "version"), description="Its version")
-    state: str = Field(validation_alias=AliasPath("installed", "state"), description="dpkg's word; usually installed")
+    version: str = Field(validation_alias=AliasPath("installed", "version"), description="Package version")
+    state: str = Field(
+        validation_alias=AliasPath("installed", "state"), description="Package status in dpkg, usually installed"
+    )
     held: bool = Field(description="Whether the package is on hold")
-    offered: list[str] = Field(description="Versions that the host's package source has, the oldest first")
-    source_problem: str = Field(description="Why the package source does not answer; empty if it does")
+    offered: list[str] = Field(description="Versions in the host's package repository, oldest first")
+    source_problem: str = Field(description="Why the package repository is unavailable; empty if it is available")
     obstacles: list[str] = Field(default=[], description="Empty: Shardlift replaces the engine of every archive")
-    home: str = Field(description="Folder of the engine")
+    home: str = Field(description="Directory of the engine")
     masked: bool = Field(description="Whether the systemd unit is masked")
     enabled: bool = Field(description="Whether systemd starts the engine after a reboot")
-    start_timeout_s: float | None = Field(description="When systemd ends a start; null for never")
-    config: str = Field(description="Folder of the configuration")
+    start_timeout_s: float | None = Field(description="Start timeout of the systemd unit; null for none")
+    config: str = Field(description="Directory of the configuration")
     edited: list[str] = Field(description="Configuration files of the package that operators have edited")
     drop_ins: list[str] = Field(description="Drop-ins of the systemd unit")
     certificates: dict[str, float | None] = Field(
-        description="Certificates and their end in seconds since 1970; null if unreadable"
+        description="Certificates and their expiry in seconds since the epoch; null if unreadable"
     )
-    java: str = Field(description="Folder of the Java that the engine uses")
-    java_version: str = Field(description="Its version")
+    java: str = Field(description="Directory of the JVM that the engine uses")
+    java_version: str = Field(description="Package version")
     free: dict[str, int] = Field(description="Free bytes by mount point")
     extra_plugins: dict[str, str] = Field(description="Plugins that do not come with the package, and their versions")
     keystore: str = Field(description="none, plain, password or unknown")
     interferes: list[str] = Field(description="Units and cron files that could change the host during an upgrade")
-    ahead_s: int = Field(description="By how many seconds the host's clock is ahead of Shardlift's")
+    ahead_s: int = Field(description="Seconds by which the host's clock is ahead of Shardlift's")
 
     @field_validator("certificates", "free", mode="before")
     @classmethod
@@ -221,7 +225,10 @@ class HostDocument(Document):
 @router.post("/checks", summary="Checks an existing cluster, by its URL", openapi_extra=body_of(ExistingBody))
 @serves(check_existing)
 async def check_existing_cluster(caller: SignedIn) -> ExistingAnswer:
-    """Only for the owner of the home, because the server connects to this URL. Changes and stores nothing."""
+    """Only for the owner of the state directory, because the server connects to this URL.
+
+    Changes and stores nothing.
+    """
     body = native_parsed(ExistingBody, caller.body)
     backend = caller.service.backend
 
@@ -245,7 +252,9 @@ async def check_existing_cluster(caller: SignedIn) -> ExistingAnswer:
 @router.post("/adoptions", summary="Adopts an existing cluster", openapi_extra=body_of(AdoptBody))
 @serves(Service.adopt)
 async def adopt_cluster(caller: SignedIn) -> AdoptedAnswer:
-    """Only for the owner of the home, because the server connects to this URL. Reads an adopted cluster again."""
+    """Only for the owner of the state directory, because the server connects to this URL. Refreshes a cluster that is
+    already adopted.
+    """
     body = native_parsed(AdoptBody, caller.body)
     adopted = await caller.service.adopt(await one_project(caller), body.name, body.access(), replaces=body.replace)
     return AdoptedAnswer.model_validate(adopted)
@@ -254,7 +263,7 @@ async def adopt_cluster(caller: SignedIn) -> AdoptedAnswer:
 @router.get("/clusters/{cluster}/hosts", summary="Inspects the hosts of an adopted cluster")
 @serves(Service.inspect)
 async def inspect_hosts(found: OfCluster) -> dict[str, HostDocument]:
-    """Only for the owner of the home. By the name of each node. Changes nothing but the hosts' package indexes."""
+    """Only for the owner of the state directory. Keyed by node name. Only refreshes the hosts' package indexes."""
     reports = await found.service.inspect(found.cluster)
     return {name: HostDocument.model_validate(report) for name, report in reports.items()}
 
@@ -273,7 +282,7 @@ async def list_spare_hosts(found: OfCluster) -> dict[str, str]:
 )
 @serves(SpareHosts.add)
 async def add_spare_host(found: OfCluster, host: Host) -> dict[str, str]:
-    """Only for the owner of the home. Returns all spare hosts of the cluster. Changes nothing on the host."""
+    """Only for the owner of the state directory. Returns all of the cluster's spare hosts. Does not change the host."""
     zone = native_parsed(SpareHostBody, found.body).zone
     return dict(await found.service.spare_hosts.add(found.cluster, host, zone))
 
@@ -281,7 +290,7 @@ async def add_spare_host(found: OfCluster, host: Host) -> dict[str, str]:
 @router.delete("/clusters/{cluster}/spare-hosts/{host}", summary="Forgets a spare host")
 @serves(SpareHosts.remove)
 async def remove_spare_host(found: OfCluster, host: Host) -> dict[str, str]:
-    """Only for the owner of the home. Returns the others."""
+    """Only for the owner of the state directory. Returns the remaining spare hosts."""
     return dict(await found.service.spare_hosts.remove(found.cluster, host))
 
 
@@ -289,8 +298,8 @@ async def remove_spare_host(found: OfCluster, host: Host) -> dict[str, str]:
 @serves(Service.forget)
 async def forget_cluster(
     found: OfCluster,
-    force: Annotated[bool, Query(description="Also if Shardlift has not restored all settings yet")] = False,
+    force: Annotated[bool, Query(description="Forget it even if settings have not been restored yet")] = False,
 ) -> ClusterDocument:
-    """Only for the owner of the home. The cluster goes on as it is. Refused while a task runs on it."""
+    """Only for the owner of the state directory. The cluster keeps running. Refused while a task is running."""
     await found.service.forget(found.cluster, force=force)
     return ClusterDocument.of(found.cluster)

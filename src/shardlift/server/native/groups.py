@@ -37,29 +37,29 @@ class GroupBody(UpgradePathBody):
     """The same upgrade for several clusters of one project. `upgrade_type` has no effect."""
 
     clusters: list[Annotated[str, Field(min_length=1, max_length=128)]] = Field(
-        min_length=1, max_length=_CLUSTERS_MAX, description="Names or ids, in the order of their upgrades"
+        min_length=1, max_length=_CLUSTERS_MAX, description="Names or IDs, in upgrade order"
     )
 
 
 class _OfCluster(Document):
-    cluster_id: str = Field(description="Cluster id")
-    name: str = Field(description="Its name")
+    cluster_id: str = Field(description="Cluster ID")
+    name: str = Field(description="Name")
     state: StateName
-    text: Text = Field(description="Its line for people")
+    text: Text = Field(description="Human-readable status line")
 
 
 class CheckedClusterDocument(_OfCluster):
     """One cluster of a possible group."""
 
-    ok: bool = Field(description="Whether it could begin now")
+    ok: bool = Field(description="Whether it could start now")
     hops: list[HopReportDocument] = Field(description="In order; empty if Shardlift could not check the cluster")
 
 
 class GroupCheckDocument(UpgradeResponse):
     """A possible group. Nothing was changed."""
 
-    ok: bool = Field(description="Whether it could begin now")
-    summary: SummaryDocument = Field(description="The verdict")
+    ok: bool = Field(description="Whether it could start now")
+    summary: SummaryDocument = Field(description="The result")
     clusters: list[CheckedClusterDocument] = Field(description="In order")
 
 
@@ -70,11 +70,13 @@ class MemberDocument(_OfCluster):
 
 
 class GroupDocument(BaseModel):
-    """A group that has begun."""
+    """A group that has started."""
 
-    group_id: str = Field(description="Id of the group")
-    status: str = Field(description="RUNNING while one upgrade path is; SUCCESS if all are; else ABORTED")
-    summary: SummaryDocument = Field(description="How it stands")
+    group_id: str = Field(description="ID of the group")
+    status: str = Field(
+        description="RUNNING while any upgrade path is running; SUCCESS if all succeeded; otherwise ABORTED"
+    )
+    summary: SummaryDocument = Field(description="Status summary")
     clusters: list[MemberDocument] = Field(description="In order")
 
 
@@ -87,7 +89,7 @@ class StartedGroupDocument(GroupDocument, UpgradeResponse):
 @router.post("/checks", summary="Checks the upgrade of several clusters", openapi_extra=body_of(GroupBody))
 @serves(Groups.check)
 async def check_group(caller: SignedIn) -> GroupCheckDocument:
-    """Changes nothing."""
+    """Makes no changes."""
     body, requests = await _requests(caller)
     found = await caller.service.groups.check(requests, body.via, snapshot=body.snapshot)
     clusters = [
@@ -99,10 +101,10 @@ async def check_group(caller: SignedIn) -> GroupCheckDocument:
     return body.annotate(GroupCheckDocument.model_validate(result))
 
 
-@router.post("", summary="Upgrades several clusters in a row", status_code=202, openapi_extra=body_of(GroupBody))
+@router.post("", summary="Upgrades several clusters in sequence", status_code=202, openapi_extra=body_of(GroupBody))
 @serves(Groups.begin)
 async def begin_group(caller: SignedIn) -> StartedGroupDocument:
-    """Checks all clusters, and begins none if one is blocked. Each begins once the one before it has succeeded."""
+    """Checks all clusters, and starts none if one is blocked. Each starts after the previous one has succeeded."""
     body, requests = await _requests(caller)
     begun, findings = await caller.service.groups.begin(
         requests, body.via, snapshot=body.snapshot, reindex=body.reindex
@@ -110,12 +112,12 @@ async def begin_group(caller: SignedIn) -> StartedGroupDocument:
     return body.annotate(StartedGroupDocument.model_validate(await _describe(caller, begun) | {"findings": findings}))
 
 
-@router.get("/{group_id}", summary="A group, and how far each of its clusters is")
+@router.get("/{group_id}", summary="A group and the progress of its clusters")
 @serves(Right.READ)
-async def show_group(group_id: Annotated[str, Path(description="Id of the group")], caller: SignedIn) -> GroupDocument:
+async def show_group(group_id: Annotated[str, Path(description="ID of the group")], caller: SignedIn) -> GroupDocument:
     """To change it, use the upgrade paths and tasks of its clusters."""
     if not is_name(group_id):
-        raise NotFoundError("there is no such group")
+        raise NotFoundError("group not found")
     return GroupDocument.model_validate(await _describe(caller, group_id))
 
 

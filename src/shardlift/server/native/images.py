@@ -21,31 +21,31 @@ from shardlift.service.service import Service
 
 router = APIRouter(prefix="/api/v1/images", tags=["native"])
 
-ImageRef = Annotated[str, Path(description="`opensearch:3.4.0`, a name or an id")]
+ImageRef = Annotated[str, Path(description="`opensearch:3.4.0`, a name or an ID")]
 
 
 class StoredImageDocument(ImageDocument):
     """An engine image, and whether the server has its archive."""
 
     pulled: bool = Field(default=False, description="Whether its verified archive is on the server's machine")
-    extras: list[str] = Field(default=[], description="Packages and plugins of it that Shardlift can send to hosts")
+    extras: list[str] = Field(default=[], description="Its packages and plugins that Shardlift can upload to hosts")
 
 
 class StoredImagePage(BaseModel):
-    """All images of the catalogue."""
+    """All images in the catalog."""
 
-    total: int = Field(description="How many there are")
+    total: int = Field(description="Total count")
     images: list[StoredImageDocument] = Field(description="The images, by priority")
 
 
 class NewReleases(BaseModel):
-    """Releases that the catalogue lacks."""
+    """Releases that are not in the catalog."""
 
     releases: list[str] = Field(description="Such as `opensearch:3.8.0`, the newest of each engine first")
 
 
 class AddImageBody(BaseModel):
-    """An image of your own."""
+    """A custom image."""
 
     model_config = ConfigDict(extra="forbid")
 
@@ -55,10 +55,10 @@ class AddImageBody(BaseModel):
         description="Absolute path on the server's machine: an engine archive, a .toml file that describes one, or a "
         "package (.deb, .rpm) or plugin (.zip) of a known release",
     )
-    description: str | None = Field(default=None, max_length=1000, description="A line about it")
+    description: str | None = Field(default=None, max_length=1000, description="One-line description")
 
 
-@router.get("", summary="Engine images of the catalogue")
+@router.get("", summary="Engine images in the catalog")
 @serves(Right.READ)
 async def list_images(caller: SignedIn) -> StoredImagePage:
     """All images, the most recommended first."""
@@ -69,29 +69,31 @@ async def list_images(caller: SignedIn) -> StoredImagePage:
 @router.get("/{image}", summary="An engine image")
 @serves(Right.READ)
 async def show_image(caller: SignedIn, image: ImageRef) -> StoredImageDocument:
-    """404 if the catalogue does not have it."""
+    """404 if it is not in the catalog."""
     return (await _stored(caller, [caller.service.backend.image(image)]))[0]
 
 
-@router.post("", summary="Adds an image to the catalogue", status_code=201, openapi_extra=body_of(AddImageBody))
+@router.post("", summary="Adds an image to the catalog", status_code=201, openapi_extra=body_of(AddImageBody))
 @serves(ImageFiles.add)
 async def add_image(caller: SignedIn) -> StoredImageDocument:
-    """Only for the owner of the home: the server reads this file with its own rights, and engines run what it holds."""
+    """Only for the owner of the state directory, because the server reads this file with its own permissions, and nodes
+    run its contents.
+    """
     body = native_parsed(AddImageBody, caller.body)
     return (await _stored(caller, [await caller.service.image_files.add(body.file, body.description)]))[0]
 
 
-@router.post("/refresh", summary="Looks for new releases")
+@router.post("/refresh", summary="Checks for new releases")
 @serves(ImageFiles.newer)
 async def refresh_images(caller: SignedIn) -> NewReleases:
-    """Only for administrators. Asks the Maven repository, and changes nothing. 502 if it does not answer."""
+    """Only for administrators. Queries the Maven repository, and makes no changes. 502 if it does not respond."""
     return NewReleases(releases=list(await caller.service.image_files.newer(caller.service.backend.images())))
 
 
-@router.post("/{image}/pull", summary="Fetches an image", status_code=202)
+@router.post("/{image}/pull", summary="Downloads an image", status_code=202)
 @serves(Service.begin_pull)
 async def pull_image(caller: SignedIn, image: ImageRef) -> OperationDocument:
-    """Only for administrators. The operation counts the bytes, verifies the digest and unpacks the engine."""
+    """Only for administrators. The operation reports its progress, verifies the digest and unpacks the engine."""
     return OperationDocument.model_validate(caller.service.begin_pull(image))
 
 

@@ -23,7 +23,7 @@ from shardlift.server.native.schemas.base import Document
 
 router = APIRouter(prefix="/api/v1", tags=["native"])
 
-Ak = Annotated[str, Path(description="The access key's id")]
+Ak = Annotated[str, Path(description="The access key's ID")]
 
 
 class KeyBody(BaseModel):
@@ -31,9 +31,9 @@ class KeyBody(BaseModel):
 
     model_config = ConfigDict(extra="forbid")
 
-    name: str = Field(default="", description="What it is for; at most 64 printable characters")
-    administrator: bool = Field(default=False, strict=True, description="Whether it may do what administrators may")
-    viewer: bool = Field(default=False, strict=True, description="Whether it may only look")
+    name: str = Field(default="", description="Purpose of the key; at most 64 printable characters")
+    administrator: bool = Field(default=False, strict=True, description="Whether it is an administrator key")
+    viewer: bool = Field(default=False, strict=True, description="Whether it is read-only")
 
 
 class RotateBody(BaseModel):
@@ -44,7 +44,7 @@ class RotateBody(BaseModel):
     overlap_s: int = Field(
         default=OVERLAP_DEFAULT_S,
         strict=True,
-        description="Seconds for which the old ones still count; 0 ends them",
+        description="Seconds for which the old secret and token stay valid; 0 revokes them",
     )
 
 
@@ -60,74 +60,76 @@ class AgencyBody(BaseModel):
 class KeyDocument(Document):
     """An access key, without its secrets."""
 
-    ak: str = Field(description="The access key's id")
-    name: str = Field(description="What it is for")
-    administrator: bool = Field(description="Whether it may do what administrators may")
-    viewer: bool = Field(description="Whether it may only look")
+    ak: str = Field(description="The access key's ID")
+    name: str = Field(description="Purpose of the key")
+    administrator: bool = Field(description="Whether it is an administrator key")
+    viewer: bool = Field(description="Whether it is read-only")
     project_id: str = Field(description="Project that it belongs to")
     project: str = Field(description="Name of that project")
-    created_at: datetime = Field(description="When it was made, UTC")
-    last_used_at: datetime | None = Field(description="Last use, to the minute; null for never")
-    previous_until: datetime | None = Field(description="End of the secret from before the rotation, or null")
+    created_at: datetime = Field(description="Creation time, UTC")
+    last_used_at: datetime | None = Field(description="Last use, to the minute; null if never used")
+    previous_until: datetime | None = Field(description="Expiry of the secret from before the last rotation, or null")
 
 
 class KeyList(Document):
     """The project's keys, oldest first."""
 
-    total: int = Field(description="How many there are")
-    keys: list[KeyDocument] = Field(description="All of them")
+    total: int = Field(description="Total count")
+    keys: list[KeyDocument] = Field(description="All items")
 
 
 class AgencyDocument(Document):
     """A named profile that allows some actions."""
 
-    name: str = Field(description="The name that requests give")
+    name: str = Field(description="The name that requests specify")
     actions: list[str] = Field(description="What it allows: upgrade, az_migrate, replace, restart")
-    created_at: datetime = Field(description="When it was made, UTC")
+    created_at: datetime = Field(description="Creation time, UTC")
 
 
 class AgencyList(Document):
-    """The project's agencies. Without any, requests may name any."""
+    """The project's agencies. If there are none, requests can specify any name."""
 
-    total: int = Field(description="How many there are")
-    agencies: list[AgencyDocument] = Field(description="All of them, by name")
+    total: int = Field(description="Total count")
+    agencies: list[AgencyDocument] = Field(description="All items, sorted by name")
 
 
 class AuditDocument(Document):
-    """A change that someone requested, or a refused sign-in."""
+    """A requested change, or a failed sign-in."""
 
-    id: int = Field(description="Grows with time")
-    at: datetime = Field(description="When it was answered, UTC")
+    id: int = Field(description="Increasing record ID")
+    at: datetime = Field(description="Time of the response, UTC")
     project_id: str = Field(description="The project, empty without one")
     signin: bool = Field(description="Whether it is a sign-in, or an accepted request of a read-only caller")
-    actor: str = Field(description="The access key, user:NAME for the command line, or person:NAME for the page")
-    address: str = Field(description="Address that the request came from")
+    actor: str = Field(description="The access key, user:NAME for the command line, or person:NAME for the web UI")
+    address: str = Field(description="Client address")
     door: str = Field(description="css, native, command or page")
-    action: str = Field(description="The requested action, or sign_in for a refused signature or token")
+    action: str = Field(description="The requested action, or sign_in for a rejected signature or token")
     cluster_id: str = Field(description="The cluster, empty without one")
     task_id: str = Field(description="The task, empty without one")
-    subject: str = Field(description="What else it was about: a key, an agency, a name")
+    subject: str = Field(description="Other subject of the request: a key, an agency or a name")
     outcome: str = Field(description="accepted, refused or failed")
-    code: str = Field(description="The error code of the answer, empty for none")
-    request_id: str = Field(description="X-Request-Id of the answer")
-    digest: str = Field(description="Covers the record and those before it of the project and kind; empty for old ones")
+    code: str = Field(description="Error code in the response, empty for none")
+    request_id: str = Field(description="X-Request-ID of the response")
+    digest: str = Field(
+        description="Covers this record and the earlier ones of the same project and kind; empty for old records"
+    )
 
 
 class VerifiedDocument(Document):
-    """Whether the records of the audit log fit their digests."""
+    """Whether the audit records match their digests."""
 
-    records: int = Field(description="How many records fit; those of versions without digests do not count")
-    newest_id: int | None = Field(description="The last record that fits, or null")
-    problem: str = Field(description="Why the first other record does not fit, empty if all fit")
-    problem_id: int | None = Field(description="Id of that record, or null")
-    undigested: int = Field(description="How many records an older server has written without digests")
+    records: int = Field(description="Number of valid records, excluding those written without digests")
+    newest_id: int | None = Field(description="The last valid record, or null")
+    problem: str = Field(description="Why the first invalid record does not match; empty if all are valid")
+    problem_id: int | None = Field(description="ID of that record, or null")
+    undigested: int = Field(description="Number of records that an older server wrote without digests")
 
 
 class AuditPage(Document):
     """Records, newest first."""
 
-    total: int = Field(description="How many there are in all")
-    records: list[AuditDocument] = Field(description="Those of this page")
+    total: int = Field(description="Total count")
+    records: list[AuditDocument] = Field(description="The items on this page")
 
 
 @router.get("/keys", summary="The project's keys, without secrets")
@@ -138,19 +140,21 @@ async def list_keys(caller: SignedIn) -> KeyList:
     return KeyList(total=len(keys), keys=keys)
 
 
-@router.post("/keys", summary="Makes a key", status_code=201, openapi_extra=body_of(KeyBody))
+@router.post("/keys", summary="Creates a key", status_code=201, openapi_extra=body_of(KeyBody))
 @serves(Keys.create)
 async def create_key(request: Request, response: Response, caller: SignedIn) -> CredentialsDocument:
-    """Only for administrators. No later answer has the secrets."""
+    """Only for administrators. The secrets are returned only once."""
     body = native_parsed(KeyBody, caller.body)
     made = await caller.service.keys.create(await one_project(caller), **body.model_dump())
     return await shown_once(request, response, caller, made)
 
 
-@router.post("/keys/{ak}/rotate", summary="Gives a key a new secret and token", openapi_extra=body_of(RotateBody))
+@router.post(
+    "/keys/{ak}/rotate", summary="Generates a new secret and token for a key", openapi_extra=body_of(RotateBody)
+)
 @serves(Keys.rotate)
 async def rotate_key(request: Request, response: Response, caller: SignedIn, ak: Ak) -> CredentialsDocument:
-    """Only for administrators. Secrets from before the last rotation end at once."""
+    """Only for administrators. Secrets from before the previous rotation are revoked immediately."""
     body = native_parsed(RotateBody, caller.body)
     made = await caller.service.keys.rotate(ak, body.overlap_s, caller.scope)
     return await shown_once(request, response, caller, made)
@@ -161,23 +165,25 @@ async def rotate_key(request: Request, response: Response, caller: SignedIn, ak:
 async def revoke_key(
     caller: SignedIn,
     ak: Ak,
-    last: Annotated[bool, Query(description="Also if it is the last key of its project")] = False,
+    last: Annotated[bool, Query(description="Revoke it even if it is the project's last key")] = False,
 ) -> KeyDocument:
-    """Only for administrators. The key ends at once, with its event streams and long polls."""
+    """Only for administrators. The key is revoked immediately, and its event streams and long polls are closed."""
     return KeyDocument.model_validate(await caller.service.keys.revoke(ak, caller.scope, last=last))
 
 
 @router.get("/agencies", summary="The project's agencies")
 @serves(Right.READ)
 async def list_agencies(caller: SignedIn) -> AgencyList:
-    """By name."""
+    """Sorted by name."""
     return await _agencies(caller, await one_project(caller))
 
 
-@router.post("/agencies", summary="Makes an agency", status_code=201, openapi_extra=body_of(AgencyBody))
+@router.post("/agencies", summary="Creates an agency", status_code=201, openapi_extra=body_of(AgencyBody))
 @serves(Agencies.create)
 async def create_agency(caller: SignedIn) -> AgencyList:
-    """Only for administrators. From the first agency on, CSS requests must name one. Answers all of the project."""
+    """Only for administrators. Once an agency exists, CSS requests must specify one. Returns all of the project's
+    agencies.
+    """
     body = native_parsed(AgencyBody, caller.body)
     project_id = await one_project(caller)
     await caller.service.agencies.create(project_id, body.name, tuple(body.actions))
@@ -187,21 +193,21 @@ async def create_agency(caller: SignedIn) -> AgencyList:
 @router.delete("/agencies/{agency}", summary="Deletes an agency")
 @serves(Agencies.delete)
 async def delete_agency(caller: SignedIn, agency: Annotated[str, Path(description="Name of the agency")]) -> AgencyList:
-    """Only for administrators. Answers those that are left; without any, CSS requests may name any."""
+    """Only for administrators. Returns the remaining agencies. If there are none, CSS requests can specify any name."""
     project_id = await one_project(caller)
     await caller.service.agencies.delete(project_id, agency)
     return await _agencies(caller, project_id)
 
 
-@router.get("/audit", summary="Who requested which change in the project")
+@router.get("/audit", summary="The project's audit log")
 @serves(Right.READ)
 async def list_audit(caller: SignedIn, start: Start = 1, limit: Limit = 100) -> AuditPage:
-    """Accepted and refused changes and refused sign-ins, newest first."""
+    """Accepted and rejected changes and failed sign-ins, newest first."""
     page = await caller.service.audit.list(caller.scope, start=start, limit=limit)
     return AuditPage(total=page.total, records=page.items)
 
 
-@router.get("/audit/verification", summary="Whether the audit log is unchanged")
+@router.get("/audit/verification", summary="Verifies the audit log")
 @serves(Audit.verify)
 async def verify_audit(caller: SignedIn) -> VerifiedDocument:
     """Only for administrators. Compares all records of all projects with their digests."""

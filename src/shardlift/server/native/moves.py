@@ -8,9 +8,9 @@ from fastapi import APIRouter
 from pydantic import BaseModel, BeforeValidator, ConfigDict, Field
 
 from shardlift.access.rights import serves
-from shardlift.model import Policy
+from shardlift.model import InstanceType, Policy
 from shardlift.model.requests import MigrateRequest, Move, ReplaceRequest, RestartRequest
-from shardlift.model.values import spelled
+from shardlift.model.values import match_keyword, spelled
 from shardlift.server.auth.callers import Located
 from shardlift.server.bodies import native_parsed
 from shardlift.server.css.schemas import Truth
@@ -25,18 +25,21 @@ from shardlift.service.service import Service
 from shardlift.summary import summaries
 
 router = APIRouter(prefix="/api/v1/clusters/{cluster}", tags=["native"])
+_AS_NODE_TYPE = BeforeValidator(lambda word: str(match_keyword(word, InstanceType)))
 
 
 class MigrateBody(BaseModel):
-    """A change of zones."""
+    """A zone change."""
 
     model_config = ConfigDict(extra="forbid")
-    source: str = Field(min_length=1, max_length=1024, description="Zone that the nodes are in")
+    source: str = Field(min_length=1, max_length=1024, description="Current zone of the nodes")
     target: str = Field(
-        min_length=1, max_length=1024, description="New zone, or several joined by commas to spread the nodes over them"
+        min_length=1,
+        max_length=1024,
+        description="New zone, or several separated by commas to spread the nodes across them",
     )
-    inst_type: Annotated[Literal["all", "ess", "ess-cold", "ess-client", "ess-master"], BeforeValidator(spelled)] = (
-        Field(default="all", description="Type of the nodes")
+    inst_type: Annotated[Literal["all", "ess", "ess-cold", "ess-client", "ess-master"], _AS_NODE_TYPE] = Field(
+        default="all", description="Type of the nodes"
     )
     backup_check: bool = Field(default=False, description="Refuse unless every index is in a successful snapshot")
     policy: PolicyBody = Field(default_factory=PolicyBody, description="Gates, windows, and who does the work")
@@ -46,14 +49,14 @@ class ReplaceBody(BaseModel):
     """The replacement of a node."""
 
     model_config = ConfigDict(extra="forbid")
-    node: str = Field(min_length=1, max_length=128, description="Name or id of the node")
+    node: str = Field(min_length=1, max_length=128, description="Name or ID of the node")
     migrate_data: bool = Field(
         default=True, description="Whether Shardlift evacuates the node first; false for a dead node"
     )
     host: str = Field(
         default="",
         max_length=255,
-        description="Another host for the node; by default it gets an empty data folder where it is",
+        description="New host for the node; by default, it gets an empty data directory on its current host",
     )
     policy: PolicyBody = Field(default_factory=PolicyBody, description="Gates, windows, and who does the work")
 
@@ -63,24 +66,25 @@ class RestartBody(BaseModel):
 
     model_config = ConfigDict(extra="forbid")
     by: Annotated[Literal["role", "node", "az"], BeforeValidator(spelled)] = Field(
-        default="role", description="What `value` names"
+        default="role", description="The type of selector in `value`"
     )
     value: str = Field(
-        default="all", min_length=1, max_length=8192, description="Types, names or ids, or zones, joined by commas"
+        default="all", min_length=1, max_length=8192, description="Types, names or IDs, or zones, separated by commas"
     )
     policy: PolicyBody = Field(default_factory=PolicyBody, description="Canary, gates, windows, and who does the work")
     script: str = Field(
         default="",
         max_length=4096,
-        description="File of the server that each host runs while its node is away; only for the owner of the home",
+        description="Script on the server that each host runs while its node is stopped; only for the owner of the "
+        "state directory",
     )
-    reboot: Truth = Field(default=False, description="Reboot each host while its node is away")
+    reboot: Truth = Field(default=False, description="Reboot each host while its node is stopped")
 
 
-@router.post("/migrate", summary="Starts a change of zones", status_code=202, openapi_extra=body_of(MigrateBody))
+@router.post("/migrate", summary="Starts a zone change", status_code=202, openapi_extra=body_of(MigrateBody))
 @serves(Service.move)
 async def migrate(found: OfCluster) -> TaskDocument:
-    """Answers after all checks, with the RUNNING task."""
+    """Responds after all checks, with the RUNNING task."""
     return await _begin(found, _migration(found))
 
 
@@ -89,25 +93,23 @@ async def migrate(found: OfCluster) -> TaskDocument:
 )
 @serves(Service.move)
 async def replace(found: OfCluster) -> TaskDocument:
-    """The new node has the id, name and address of the old one."""
+    """The new node has the same ID, name and address as the old one."""
     return await _begin(found, _replacement(found))
 
 
-@router.post(
-    "/restart", summary="Starts a restart of nodes one by one", status_code=202, openapi_extra=body_of(RestartBody)
-)
+@router.post("/restart", summary="Starts a rolling restart", status_code=202, openapi_extra=body_of(RestartBody))
 @serves(Service.move)
 async def restart(found: OfCluster) -> TaskDocument:
-    """Refused if a shard would lose its last started copy meanwhile."""
+    """Refused if a shard would lose its last started copy during the restart."""
     return await _begin(found, _restart(found))
 
 
 @router.post(
-    "/migrate/checks", summary="All checks and the dry run of a change of zones", openapi_extra=body_of(MigrateBody)
+    "/migrate/checks", summary="All checks and the dry run of a zone change", openapi_extra=body_of(MigrateBody)
 )
 @serves(Service.check_move)
 async def check_migrate(found: OfCluster) -> CheckAnswer:
-    """Changes nothing."""
+    """Makes no changes."""
     return await _check(found, _migration(found))
 
 
@@ -116,14 +118,14 @@ async def check_migrate(found: OfCluster) -> CheckAnswer:
 )
 @serves(Service.check_move)
 async def check_replace(found: OfCluster) -> CheckAnswer:
-    """Changes nothing."""
+    """Makes no changes."""
     return await _check(found, _replacement(found))
 
 
 @router.post("/restart/checks", summary="All checks of a restart", openapi_extra=body_of(RestartBody))
 @serves(Service.check_move)
 async def check_restart(found: OfCluster) -> CheckAnswer:
-    """Changes nothing."""
+    """Makes no changes."""
     return await _check(found, _restart(found))
 
 

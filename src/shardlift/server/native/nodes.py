@@ -30,11 +30,11 @@ class ProposedPlanDocument(PlanDocument, UpgradeResponse):
 @router.post("/clusters/{cluster}/plan", summary="The plan of an upgrade", openapi_extra=body_of(UpgradeBody))
 @serves(Service.check)
 async def plan(found: ToCheck) -> ProposedPlanDocument:
-    """Changes nothing. Refused with the findings if one blocks; `checks` shows more, and never refuses."""
+    """Makes no changes. Refused with the findings if one blocks; `checks` shows more, and never refuses."""
     request, body = upgrade_request(found)
     report = await found.service.check(request)
     if report.plan is None:
-        remedy = "POST to `checks` with the same body shows the whole dry run"
+        remedy = "send the same body to `checks` to see the whole dry run"
         raise RefusedError(
             f"cluster {found.cluster.name} cannot be upgraded to this image now", report.blocking, remedy=remedy
         )
@@ -44,7 +44,7 @@ async def plan(found: ToCheck) -> ProposedPlanDocument:
 @router.get("/tasks/{task_id}/plan", summary="The plan of a task")
 @serves(Right.READ)
 async def task_plan(task: OfTask) -> PlanDocument:
-    """Shardlift makes it with the task, and never changes it."""
+    """The plan is created with the task, and never changes."""
     return PlanDocument.model_validate(task.plan)
 
 
@@ -63,5 +63,5 @@ async def task_node(task: OfTask, node: Annotated[str, Path(description="Name of
     node = node if node in task.total else present_name(node)
     if not is_name(node) or node not in task.total:
         remedy = "GET /api/v1/tasks/{task_id}/nodes lists them"
-        raise NotFoundError("no such node in this task", remedy=remedy)
+        raise NotFoundError("node not found in this task", remedy=remedy)
     return TaskNodeDocument.all_of(task, [node])[0]

@@ -23,38 +23,40 @@ def _error_document(error: ShardliftError | None) -> dict[str, object] | None:
 
 
 class OperationDocument(Document):
-    """Work that a request began. Ask for it again until `status` is not RUNNING."""
+    """Work that a request started. Poll it until `status` is not RUNNING."""
 
-    operation_id: str = Field(validation_alias="id", description="Operation id")
+    operation_id: str = Field(validation_alias="id", description="Operation ID")
     action: str = Field(description="cluster.create, cluster.delete, cluster.reindex, cluster.compare or image.pull")
     subject: str = Field(description="Name of the cluster, or the image")
-    status: Literal["RUNNING", "SUCCESS", "FAILED"] = Field(description="How far it is")
-    stage: str = Field(description="What happens now, or happened last")
+    status: Literal["RUNNING", "SUCCESS", "FAILED"] = Field(description="Status")
+    stage: str = Field(description="The current or last stage")
     done_bytes: int | None = Field(description="Bytes downloaded; null when nothing is downloaded")
     total_bytes: int | None = Field(description="Size of the download; null when unknown")
     done_documents: int | None = Field(description="Documents copied into a new index; null when none is rebuilt")
     total_documents: int | None = Field(description="Documents of the old index")
-    done_queries: int | None = Field(description="Queries that a version has answered; null unless it compares")
-    total_queries: int | None = Field(description="Queries that it gets")
-    cluster_id: str | None = Field(description="Id of the new cluster, once it is complete")
+    done_queries: int | None = Field(description="Queries completed on one version; null unless it is a comparison")
+    total_queries: int | None = Field(description="Total number of queries")
+    cluster_id: str | None = Field(description="ID of the new cluster, once it is complete")
     begun_at: Moment = Field(description="ISO 8601, UTC")
-    ended_at: Moment | None = Field(description="ISO 8601, UTC; null while it runs")
+    ended_at: Moment | None = Field(description="ISO 8601, UTC; null while it is running")
     error: Annotated[dict[str, Any] | None, BeforeValidator(_error_document)] = Field(
         description="Why it failed, with the keys `error`, `message`, `field`, `value`, `remedy` and `findings`"
     )
 
 
-@router.get("/{operation_id}", summary="An operation, at once or at its end")
+@router.get("/{operation_id}", summary="An operation, immediately or when it ends")
 @serves(Operations.show)
 async def show_operation(
     request: Request,
     caller: SignedIn,
-    operation_id: Annotated[str, Path(description="Id of the operation")],
+    operation_id: Annotated[str, Path(description="ID of the operation")],
     wait_s: Annotated[
-        Annotated[int, Field(ge=0, le=60)], Whole, Query(description="Wait so many seconds for its end")
+        Annotated[int, Field(ge=0, le=60)], Whole, Query(description="Seconds to wait for it to end")
     ] = 0,
 ) -> OperationDocument:
-    """Only for administrators. Only the server that runs it knows an operation, unless it rebuilds or compares."""
+    """Only for administrators. An operation is only visible on the server that runs it, except for rebuilds and
+    comparisons.
+    """
     operations = caller.service.operations
     found = await operations.show(operation_id)
     if wait_s > 0 and found.ended_at is None:
@@ -66,7 +68,7 @@ async def show_operation(
 @router.delete("/{operation_id}", summary="Aborts an operation")
 @serves(Operations.abort)
 async def abort_operation(
-    caller: SignedIn, operation_id: Annotated[str, Path(description="Id of the operation")]
+    caller: SignedIn, operation_id: Annotated[str, Path(description="ID of the operation")]
 ) -> OperationDocument:
-    """Only for administrators. Answers once the operation has undone what it must. An ended one stays as it is."""
+    """Only for administrators. Responds when the operation has cleaned up. Has no effect on a finished operation."""
     return OperationDocument.model_validate(await caller.service.operations.abort(operation_id))

@@ -20,19 +20,19 @@ class PageLinkBody(BaseModel):
 
     model_config = ConfigDict(extra="forbid")
 
-    person: str = Field(default="", max_length=64, description="Name of the person; the audit log adds the key")
-    shared: bool = Field(default=False, description="Whether many users may use it for a week, and only look")
+    person: str = Field(default="", max_length=64, description="Name of the user; the audit log adds the key")
+    shared: bool = Field(default=False, description="Whether it is a read-only link that many users can use for a week")
 
 
 class PageLink(BaseModel):
-    url: str = Field(description="It signs a user in: once, within ten minutes. A shared link works for a week")
+    url: str = Field(description="Signs in one user, within ten minutes. A shared link is valid for a week")
     only_here: bool = Field(default=False, description="Whether a shared link works only on the server's own machine")
 
 
-@router.post("", summary="Makes a link that opens the page", status_code=201, openapi_extra=body_of(PageLinkBody))
+@router.post("", summary="Creates a sign-in link for the web UI", status_code=201, openapi_extra=body_of(PageLinkBody))
 @serves(Sessions.link)
 async def make_page_link(request: Request, caller: SignedIn) -> PageLink:
-    """The link has the rights of the key that asks for it. A shared link only lets people look."""
+    """The link has the permissions of the requesting key. A shared link is read-only."""
     body = native_parsed(PageLinkBody, caller.body)
     project_id = None if caller.level > Level.PROJECT else caller.project_id
     name, account = with_key(body.person or "someone", caller.ak), "" if caller.ak else OWNER

@@ -30,26 +30,26 @@ class ProjectBody(BaseModel):
 
 
 class ProjectDocument(Document):
-    """A tenant with keys and clusters of its own."""
+    """A tenant with its own keys and clusters."""
 
-    project_id: str = Field(validation_alias="id", description="Project id, as in the paths of the CSS API")
+    project_id: str = Field(validation_alias="id", description="Project ID, as in the paths of the CSS API")
     name: str = Field(description="Project name")
 
 
 class ProjectList(Document):
     """All projects."""
 
-    total: int = Field(description="How many there are")
-    projects: list[ProjectDocument] = Field(description="All of them, by name")
+    total: int = Field(description="Total count")
+    projects: list[ProjectDocument] = Field(description="All items, sorted by name")
 
 
 class CredentialsDocument(Document):
-    """A new key with its secrets. No later answer has them."""
+    """A new key with its secrets, which are returned only once."""
 
-    url: str = Field(description="URL of this server, as the request named it")
-    project_id: str = Field(description="Project id")
+    url: str = Field(description="URL of this server, as used in the request")
+    project_id: str = Field(description="Project ID")
     project: str = Field(description="Project name")
-    ak: str = Field(description="The access key's id")
+    ak: str = Field(description="The access key's ID")
     sk: str = Field(description="The secret that signs requests")
     token: str = Field(description="The token, for `X-Auth-Token`")
 
@@ -58,17 +58,17 @@ class MasterKeyDocument(BaseModel):
     """The key that encrypts the secrets in the database."""
 
     file: str = Field(description="Its file on the server's machine")
-    key_ids: list[str] = Field(description="Ids of the keys in the file; the first one encrypts")
-    secrets: int = Field(description="How many access keys it opens")
+    key_ids: list[str] = Field(description="IDs of the keys in the file; the first one encrypts")
+    secrets: int = Field(description="Number of access keys that it decrypts")
 
 
 class RotatedDocument(BaseModel):
     """A new master key."""
 
     file: str = Field(description="Its file on the server's machine")
-    old_id: str = Field(description="Id of the key before")
-    new_id: str = Field(description="Id of the new key")
-    secrets: int = Field(description="How many access keys it has encrypted")
+    old_id: str = Field(description="ID of the previous key")
+    new_id: str = Field(description="ID of the new key")
+    secrets: int = Field(description="Number of access keys that it encrypted")
 
 
 async def shown_once(request: Request, response: Response, caller: Caller, made: Credentials) -> CredentialsDocument:
@@ -88,28 +88,28 @@ async def list_projects(caller: SignedIn) -> ProjectList:
     return ProjectList(total=len(found), projects=found)
 
 
-@router.post("/projects", summary="Makes a project with one key", status_code=201, openapi_extra=body_of(ProjectBody))
+@router.post("/projects", summary="Creates a project with one key", status_code=201, openapi_extra=body_of(ProjectBody))
 @serves(Service.create_project)
 async def create_project(request: Request, response: Response, caller: SignedIn) -> CredentialsDocument:
-    """Only for administrators. The key is an ordinary one, of the new project."""
+    """Only for administrators. The key is a regular key of the new project."""
     body = native_parsed(ProjectBody, caller.body)
     return await shown_once(request, response, caller, await caller.service.create_project(body.name))
 
 
-@router.get("/masterkey", summary="The master key's file and ids")
+@router.get("/masterkey", summary="The master key's file and IDs")
 @serves(Keys.check)
 async def show_master_key(caller: SignedIn) -> MasterKeyDocument:
-    """Only for the owner of the home. Opens every secret once, and fails if one does not open."""
+    """Only for the owner of the state directory. Decrypts every secret, and fails if one cannot be decrypted."""
     keys = caller.service.keys
     secrets = await keys.check()
     file = str(caller.service.settings.master_key_path)
     return MasterKeyDocument(file=file, key_ids=list(keys.master_ids()), secrets=secrets)
 
 
-@router.post("/masterkey/rotate", summary="Makes a new master key")
+@router.post("/masterkey/rotate", summary="Creates a new master key")
 @serves(Keys.rotate_master)
 async def rotate_master_key(caller: SignedIn) -> RotatedDocument:
-    """Only for the owner of the home. Encrypts every secret with the new key."""
+    """Only for the owner of the state directory. Encrypts every secret with the new key."""
     old, new, count = await caller.service.keys.rotate_master()
     file = str(caller.service.settings.master_key_path)
     return RotatedDocument(file=file, old_id=old, new_id=new, secrets=count)

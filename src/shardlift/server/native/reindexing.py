@@ -19,7 +19,7 @@ router = APIRouter(prefix="/api/v1/clusters/{cluster}/reindex", tags=["native"])
 
 
 class ReindexBody(BaseModel):
-    """For which image."""
+    """The image to rebuild indices for."""
 
     model_config = ConfigDict(extra="forbid")
 
@@ -33,7 +33,7 @@ class RebuildDocument(Document):
     new: str | None = Field(description="Name of the new index; null if Shardlift only deletes the old one")
     size_bytes: int | None = Field(description="Size of all its shard copies; null if unknown")
     data_stream: str | None = Field(description="The data stream that it belongs to; null for none")
-    blocks_writes: bool = Field(description="Whether clients cannot write to it until the new index is complete")
+    blocks_writes: bool = Field(description="Whether it is read-only until the new index is complete")
 
 
 class ReindexPlanDocument(Document):
@@ -46,7 +46,7 @@ class ReindexPlanDocument(Document):
 @router.post("/checks", summary="Lists the indices that an image cannot open", openapi_extra=body_of(ReindexBody))
 @serves(IndexRebuilder.begin)
 async def check_reindex(found: OfCluster) -> ReindexPlanDocument:
-    """Only for administrators. Changes nothing."""
+    """Only for administrators. Makes no changes."""
     image = found.service.backend.target(found.cluster, _image(found))
     return ReindexPlanDocument.model_validate(await found.service.rebuilder.plan(found.cluster, image))
 

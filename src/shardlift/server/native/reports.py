@@ -20,23 +20,23 @@ class InterruptionDocument(Document):
     kind: str = Field(description="failure, pause, window or gates")
     reason: str = Field(description="The cause of the failure, or what the task waited for")
     at: Moment = Field(description="ISO 8601, UTC")
-    until: Moment | None = Field(description="ISO 8601, UTC; when the work went on, else null")
+    until: Moment | None = Field(description="ISO 8601, UTC; when the task continued, otherwise null")
     node: str | None = Field(description="The node that failed; null for a wait")
     order: int | None = Field(description="The sub-step that failed; null for a wait")
 
 
 class ReportDocument(Document):
-    """The report on a task."""
+    """The report for a task."""
 
-    task_id: str = Field(description="Task id")
-    interruptions: list[InterruptionDocument] = Field(description="The oldest first; they stay after a retry")
-    html: str = Field(description="The report that the page offers: one HTML file that needs no server")
+    task_id: str = Field(description="Task ID")
+    interruptions: list[InterruptionDocument] = Field(description="Oldest first; they are kept after a retry")
+    html: str = Field(description="The report from the web UI, as a self-contained HTML file")
 
 
-@router.get("/tasks/{task_id}/report", summary="The report on a task")
+@router.get("/tasks/{task_id}/report", summary="The report for a task")
 @serves(Right.READ)
 async def show_report(caller: SignedIn, task: OfTask) -> ReportDocument:
-    """What has happened so far, who did it, and each failed attempt with its cause."""
+    """What has happened so far, who requested it, and the cause of each failed attempt."""
     from shardlift.server.web.reports import report_of  # noqa: PLC0415 - slow to import, and rarely needed
 
     report = await report_of(caller.service, task)

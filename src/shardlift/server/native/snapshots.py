@@ -31,8 +31,8 @@ class SnapshotBody(CreateSnapshotBody):
 class SnapshotPage(BaseModel):
     """All snapshots of a cluster, newest first."""
 
-    total: int = Field(description="How many")
-    snapshots: list[SnapshotDocument] = Field(description="All of them")
+    total: int = Field(description="Count")
+    snapshots: list[SnapshotDocument] = Field(description="All items")
 
 
 class RotationDocument(Document):
@@ -50,18 +50,18 @@ class RotationPage(BaseModel):
 
 
 class RestoreBody(BaseModel):
-    """What is restored, where, and under which names."""
+    """What to restore, where, and under which names."""
 
     model_config = ConfigDict(extra="forbid")
 
-    into: str = Field(default="", description="Name or id of another cluster of the project that has the repository")
-    indices: str = Field(default="", description="Names and patterns, joined by commas, such as `*,-logs-*`")
+    into: str = Field(default="", description="Name or ID of another cluster of the project that has the repository")
+    indices: str = Field(default="", description="Names and patterns, separated by commas, such as `*,-logs-*`")
     rename: str = Field(default="", description="The new names, such as `restored-*`, where `*` is the old name")
     replace: Truth = Field(default=False, description="Overwrite existing indices, after a safety snapshot")
     global_state: Truth = Field(
         default=False, description="Replace the global state, and all feature states except `security`"
     )
-    feature_states: str = Field(default="", description="Elasticsearch feature states to replace, joined by commas")
+    feature_states: str = Field(default="", description="Elasticsearch feature states to replace, separated by commas")
     confirm: str = Field(default="", max_length=128, description="Name of the target cluster; required to replace")
 
 
@@ -69,7 +69,7 @@ class ObjectDocument(Document):
     """A template, pipeline, stored script, lifecycle policy or alias."""
 
     kind: str = Field(description="Such as `ingest_pipeline`, `index_template` or `alias`")
-    name: str = Field(description="Its name")
+    name: str = Field(description="Name")
 
 
 class MissingDocument(ObjectDocument):
@@ -96,7 +96,7 @@ class BegunDocument(Document):
 
     snapshot: str = Field(description="Name of the snapshot")
     cluster_id: str = Field(validation_alias=AliasPath("target", "id"), description="The cluster that restores it")
-    cluster: str = Field(validation_alias=AliasPath("target", "name"), description="Its name")
+    cluster: str = Field(validation_alias=AliasPath("target", "name"), description="Name")
     indices: dict[str, str] = Field(
         validation_alias=AliasPath("plan", "indices"), description="The new name of each index, by its old one"
     )
@@ -111,8 +111,8 @@ class BegunDocument(Document):
     global_state: bool = _reported("global_state", "Whether it replaced the global state", "plan")
     feature_states: list[str] = _reported("feature_states", "Feature states that it replaces", "plan")
     safety_snapshot: str | None = Field(description="The snapshot of what it replaces; null if there is none")
-    created: list[ObjectDocument] = _reported("created", "Objects that the target lacked, and now has")
-    missing: list[MissingDocument] = _reported("missing", "What the application may still lack")
+    created: list[ObjectDocument] = _reported("created", "Objects that were missing in the target, and were created")
+    missing: list[MissingDocument] = _reported("missing", "What the application may still be missing")
     not_needed: list[ObjectDocument] = _reported("not_needed", "Saved objects that these indices do not need")
     suspended: list[SuspensionDocument] = _reported("suspended", "Lifecycle policies that it suspended")
     warnings: list[str] = _reported("warnings", "What it skipped or could not check")
@@ -122,11 +122,11 @@ class RestoredIndex(Document):
     """An index that comes from a snapshot."""
 
     index: str = Field(description="Its name in this cluster")
-    shards: int = Field(description="How many primaries it has")
-    left: int = Field(description="How many of them have not started")
-    failed: int = Field(description="How many of those never will")
+    shards: int = Field(description="Number of primaries")
+    left: int = Field(description="Number of primaries that have not started")
+    failed: int = Field(description="Number of primaries that failed")
     done_bytes: int = Field(description="Bytes that the nodes have read from the repository")
-    problem: str = Field(description="The engine's words for a failure, if it has any")
+    problem: str = Field(description="The engine's failure message, if any")
 
 
 class RestoreDocument(Document):
@@ -134,15 +134,21 @@ class RestoreDocument(Document):
 
     snapshot: str = Field(description="Name of the snapshot")
     status: Literal["RUNNING", "SUCCESS", "FAILED"] = Field(description="FAILED: only failed shards are left")
-    started_at: Moment | None = Field(description="Of the newest index; ISO 8601, UTC; null until one has begun")
-    indices: list[RestoredIndex] = Field(description="An index leaves them once its primaries have moved or restarted")
+    started_at: Moment | None = Field(
+        description="Start of the latest index; ISO 8601, UTC; null until one has started"
+    )
+    indices: list[RestoredIndex] = Field(
+        description="An index is no longer listed once its primaries have relocated or restarted"
+    )
 
 
 class RestorePage(Document):
     """The restores into a cluster."""
 
-    restores: list[RestoreDocument] = Field(description="The unfinished ones first, then the newest")
-    indices: list[str] = Field(description="All indices of the cluster, to tell a moved one from a deleted one")
+    restores: list[RestoreDocument] = Field(description="Unfinished restores first, then newest first")
+    indices: list[str] = Field(
+        description="All indices in the cluster, to distinguish a relocated index from a deleted one"
+    )
 
 
 @router.get("/snapshots", summary="The cluster's snapshots")
@@ -156,7 +162,7 @@ async def list_snapshots(found: OfCluster) -> SnapshotPage:
 @router.post("/snapshots", summary="Takes a snapshot", status_code=202, openapi_extra=body_of(SnapshotBody))
 @serves(Snapshots.create)
 async def take_snapshot(found: OfCluster) -> SnapshotDocument:
-    """Answers while the snapshot runs; the list shows when it has ended."""
+    """Responds while the snapshot is running; the snapshot list shows when it has finished."""
     body = native_parsed(SnapshotBody, found.body)
     made = await found.service.snapshots.create(
         found.cluster, body.name, description=body.description, indices=body.indices
@@ -174,9 +180,9 @@ async def rotate_repositories(found: OfCluster) -> RotationPage:
 @router.delete("/snapshots/{snapshot}", summary="Deletes a snapshot")
 @serves(Snapshots.delete)
 async def remove_snapshot(
-    found: OfCluster, snapshot: Annotated[str, Path(description="Id of the snapshot, or its name")]
+    found: OfCluster, snapshot: Annotated[str, Path(description="ID of the snapshot, or its name")]
 ) -> SnapshotPage:
-    """Also stops one that runs. Answers the snapshots that are left."""
+    """Also stops a running snapshot. Returns the remaining snapshots."""
     await found.service.snapshots.delete(found.cluster, snapshot)
     return await list_snapshots(found)
 
@@ -186,7 +192,7 @@ async def remove_snapshot(
 )
 @serves(Restores.begin)
 async def restore_snapshot(
-    found: OfCluster, snapshot: Annotated[str, Path(description="Id of the snapshot, or its name")]
+    found: OfCluster, snapshot: Annotated[str, Path(description="ID of the snapshot, or its name")]
 ) -> BegunDocument:
     """Recreates missing templates, pipelines, scripts, policies and aliases. Only administrators may replace anything.
 
@@ -205,8 +211,8 @@ async def restore_snapshot(
     return BegunDocument.model_validate(begun)
 
 
-@router.get("/restores", summary="How the restores into the cluster stand")
+@router.get("/restores", summary="Status of the restores into the cluster")
 @serves(Restores.standings)
 async def list_restores(found: OfCluster) -> RestorePage:
-    """As the engine says it now, whoever has begun them."""
+    """As currently reported by the engine, regardless of who started them."""
     return RestorePage.model_validate(await found.service.restores.standings(found.cluster))

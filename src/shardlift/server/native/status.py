@@ -32,54 +32,58 @@ _FRESH_EACH_S, _FRESH_MAX_S, _FRESH_S = 0.3, OLD_S - 3, 1.0
 class ClusterLine(Document):
     """A cluster in the list."""
 
-    cluster_id: str = Field(description="Cluster id")
+    cluster_id: str = Field(description="Cluster ID")
     project_id: str = Field(description="Project that it belongs to")
     name: str = Field(description="Cluster name")
     needs_nothing: bool = Field(description="Whether it is green and idle, and runs one version")
-    now: NowDocument = Field(description="How it stands, in one line")
+    now: NowDocument = Field(description="One-line status")
 
 
 class AllStatus(Document):
-    """How all clusters stand."""
+    """The status of all clusters."""
 
-    sentence: str = Field(description="The result in one sentence for people, without its full stop")
+    sentence: str = Field(description="The result in one human-readable sentence, without the final period")
     total: int = Field(description="How many clusters there are")
     clusters: list[ClusterLine] = Field(description="The most urgent first")
-    others: str = Field(description="A line for people about those that are left out; empty if none is")
+    others: str = Field(description="A human-readable line about the omitted clusters; empty if there are none")
 
 
 class NodeLineDocument(Document):
-    """A node as it is now."""
+    """The current state of a node."""
 
     name: str = Field(description="Node name")
     zone: str = Field(description="Zone; empty if unknown")
-    roles: str = Field(description="Its main roles, for people")
+    roles: str = Field(description="Its main roles, human-readable")
     version: str | None = Field(description="Version that it reports; null while it is not in the cluster")
     heap_percent: int | None = Field(description="Heap used; null if unknown")
     disk_percent: int | None = Field(description="Disk used; null if unknown")
     elected: bool = Field(description="Whether it is the elected master")
-    state: StateName | None = Field(description="As that of a summary; null unless it is in work or needs a person")
-    now: Text = Field(description="What it does, for people; empty for a node that simply runs")
+    state: StateName | None = Field(
+        description="As in a summary; null unless a task is working on it or it needs an operator"
+    )
+    now: Text = Field(description="What it is doing, human-readable; empty if it is running normally")
 
 
 class Status(Document):
-    """How a cluster or a task stands, with the proof."""
+    """The status of a cluster or a task, with the supporting facts."""
 
-    cluster_id: str = Field(description="Cluster id")
+    cluster_id: str = Field(description="Cluster ID")
     name: str = Field(description="Cluster name")
-    task_id: str | None = Field(description="The task; for a cluster, its newest one. null for none")
-    ref: str | None = Field(description="What names that task in a command now: the cluster's name, or else its id")
+    task_id: str | None = Field(description="The task; for a cluster, its latest task, or null")
+    ref: str | None = Field(description="How to refer to that task in a command: the cluster name, or otherwise its ID")
     summary: SummaryDocument = Field(description="The result, and the next steps")
-    facts: list[FactDocument] = Field(description="Health, clients and task, as far as they are known")
+    facts: list[FactDocument] = Field(description="Health, clients and task, if known")
     nodes: list[NodeLineDocument] = Field(description="The cluster's nodes, and then its other members")
 
 
-@router.get("/status", summary="How all clusters stand")
+@router.get("/status", summary="Status of all clusters")
 @serves(Right.READ)
 async def status_of_all(
     caller: SignedIn,
     *,
-    everything: Annotated[bool, Query(alias="all", description="Whether to list many that need nothing too")] = True,
+    everything: Annotated[
+        bool, Query(alias="all", description="Whether to list all healthy clusters individually")
+    ] = True,
 ) -> AllStatus:
     """A reading is at most 0.3 seconds old for each cluster in the list, and never older than a minute."""
     clusters = (await caller.service.clusters(caller.scope)).items
@@ -107,18 +111,18 @@ def _line(one: Standing) -> ClusterLine:
     )
 
 
-@router.get("/clusters/{cluster}/status", summary="How a cluster and its nodes stand")
+@router.get("/clusters/{cluster}/status", summary="Status of a cluster and its nodes")
 @serves(Right.READ)
 async def status_of_cluster(found: OfCluster) -> Status:
-    """It asks only the cluster, and none of its hosts."""
+    """Queries only the cluster, not its hosts."""
     standing = await standings.of_cluster(found.service, found.cluster, fresh_s=_FRESH_S)
     return await _status(found, standing, of_task=False)
 
 
-@router.get("/tasks/{task_id}/status", summary="How a task and the nodes of its cluster stand")
+@router.get("/tasks/{task_id}/status", summary="Status of a task and its cluster's nodes")
 @serves(Right.READ)
 async def status_of_task(caller: SignedIn, task: OfTask) -> Status:
-    """Also for a task that has ended."""
+    """Also works for a task that has ended."""
     cluster = await caller.service.cluster(task.cluster_id)
     return await _status(caller, await standings.of_cluster(caller.service, cluster, task, _FRESH_S), of_task=True)
 

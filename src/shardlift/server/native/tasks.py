@@ -68,11 +68,12 @@ async def list_clusters(
     start: Start = 1,
     limit: Limit = 100,
     *,
-    states: Annotated[bool, Query(description="Whether to ask the clusters, for `now`")] = False,
+    states: Annotated[bool, Query(description="Whether to query the clusters, for `now`")] = False,
 ) -> ClusterPage:
-    """Without the state of the nodes, which `GET /api/v1/clusters/{cluster}` has.
+    """Does not include node states; see `GET /api/v1/clusters/{cluster}`.
 
-    With `states`, the server asks all clusters at once. The state of one that needs more than two seconds is unknown.
+    With `states`, the server queries all clusters in parallel. A cluster that takes more than two seconds has an
+    unknown state.
     """
     page = await caller.service.clusters(caller.scope, start=start, limit=limit)
     made = [ClusterDocument.of(cluster) for cluster in page.items]
@@ -86,10 +87,12 @@ async def list_clusters(
 @serves(Right.READ)
 async def show_cluster(
     found: OfCluster,
-    states: Annotated[bool, Query(description="Whether to ask the nodes; false for a quick answer")] = True,
-    to: Annotated[ImageRef | None, Query(description="An image, to learn whether it needs an upgrade path")] = None,
+    states: Annotated[bool, Query(description="Whether to query the nodes; false for a fast response")] = True,
+    to: Annotated[
+        ImageRef | None, Query(description="An image, to find out whether it requires an upgrade path")
+    ] = None,
 ) -> ClusterDocument:
-    """Each node has its process and the version that it reports. Spare nodes are there too."""
+    """Includes each node's process and reported version, and any spare nodes."""
     service, cluster = found.service, found.cluster
     made = await _with_states(service, cluster) if states else ClusterDocument.of(cluster)
     made.hops_needed = None if to is None else standings.hops_to(service, cluster, to)
@@ -107,10 +110,12 @@ async def _with_states(service: Service, cluster: Cluster) -> ClusterDocument:
     return made
 
 
-@router.get("/clusters/{cluster}/activities", summary="What the hosts do for a request that has no answer yet")
+@router.get("/clusters/{cluster}/activities", summary="Host activity for a pending request")
 @serves(Right.READ)
 async def list_activities(found: OfCluster) -> ActivityList:
-    """A check or an upgrade over SSH takes minutes. Only the server that has the request knows this."""
+    """A check or an upgrade over SSH can take minutes. Only the server that is handling the request has this
+    information.
+    """
     return ActivityList.model_validate({"activities": found.service.activities.of(found.cluster.id)})
 
 
@@ -118,7 +123,7 @@ async def list_activities(found: OfCluster) -> ActivityList:
 @serves(Right.READ)
 async def list_targets(
     found: OfCluster,
-    upgrade_type: Annotated[UpgradeType, Query(description="Which kind of hop")],
+    upgrade_type: Annotated[UpgradeType, Query(description="Upgrade type")],
 ) -> ImagePage:
     """The most recommended first."""
     images = await found.service.targets(found.cluster.id, UPGRADE_TYPES[upgrade_type], found.scope)
@@ -130,7 +135,7 @@ async def list_targets(
 )
 @serves(Service.check)
 async def check(found: ToCheck) -> UpgradeCheckAnswer:
-    """Changes nothing. If a finding blocks, `plan` is null; each finding names its reason and remedy."""
+    """Makes no changes. If a finding blocks, `plan` is null; each finding includes its reason and remedy."""
     service, body = found.service, native_parsed(CheckBody, found.body)
     report, named = await service.check(upgrade_request_of(found, body), snapshot=body.snapshot), bool(body.image)
     report = report if named else report.unless_up_to_date()
@@ -143,7 +148,7 @@ async def check(found: ToCheck) -> UpgradeCheckAnswer:
 )
 @serves(Service.runbook)
 async def write_runbook(found: OfCluster) -> RunbookAnswer:
-    """The same requests and commands, in the same order, that an upgrade runs. Changes nothing."""
+    """The same requests and commands, in the same order, that an upgrade runs. Makes no changes."""
     request, body = upgrade_request(found)
     actions = await found.service.runbook(request)
     return body.annotate(RunbookAnswer(actions=[ActionDocument.model_validate(action) for action in actions]))
@@ -154,7 +159,7 @@ async def write_runbook(found: OfCluster) -> RunbookAnswer:
 )
 @serves(Service.upgrade)
 async def upgrade(found: OfCluster) -> StartedTaskDocument:
-    """Answers after all checks, with the RUNNING task."""
+    """Responds after all checks, with the RUNNING task."""
     request, body = upgrade_request(found)
     with refused_as_checked(found, request):
         task = await found.service.upgrade(request, found.scope)
@@ -169,13 +174,13 @@ async def list_tasks(
     limit: Limit = 10,
     kind: Annotated[TaskKind | None, Query(description="Only tasks of this kind")] = None,
 ) -> TaskPage:
-    """Each with all sub-steps of all its nodes."""
+    """Includes all sub-steps of all nodes."""
     page = await found.service.tasks(found.cluster.id, kind=kind, start=start, limit=limit)
     paths = await found.service.upgrade_paths.of_cluster(found.cluster)
     return TaskPage(total=page.total, tasks=[ListedTask.on_path(task, paths, found.clock.now()) for task in page.items])
 
 
-@router.get("/tasks/{task_id}", summary="A task, at once or at its next change")
+@router.get("/tasks/{task_id}", summary="A task, immediately or at its next change")
 @serves(Right.READ)
 async def show_task(
     request: Request,
@@ -183,17 +188,17 @@ async def show_task(
     task: OfTask,
     *,
     after_revision: Annotated[
-        Revision | None, Whole, Query(description="Wait until the revision of the task is above this one")
+        Revision | None, Whole, Query(description="Wait until the task's revision is greater than this")
     ] = None,
-    wait_s: Annotated[Wait, Whole, Query(description="Answer after this many seconds at the latest")] = 30,
+    wait_s: Annotated[Wait, Whole, Query(description="Maximum time to wait, in seconds")] = 30,
     changed_only: Annotated[
-        bool, Query(description="Leave out the sub-steps that have not changed since `after_revision`")
+        bool, Query(description="Omit the sub-steps that have not changed since `after_revision`")
     ] = False,
-    summary: Annotated[bool, Query(description="Whether to ask the cluster, for `summary`")] = False,
+    summary: Annotated[bool, Query(description="Whether to query the cluster, for `summary`")] = False,
 ) -> TaskDocument:
-    """Answers at once, or with `after_revision` at the next change.
+    """Responds immediately, or with `after_revision` at the next change.
 
-    Each project has a limit for event streams and waiting requests together; the next one gets a 429.
+    Each project has a combined limit for event streams and waiting requests; further requests get a 429.
     """
     if after_revision is not None and task.revision <= after_revision and wait_s > 0:
         with waiting_of(request).slot(caller.project_id):
@@ -201,7 +206,7 @@ async def show_task(
             try:
                 task = await unless_gone(request, waiting, otherwise=task)
             except SignedOutError:
-                raise ApiError(UNAUTHENTICATED, "The key was revoked while the request waited.") from None
+                raise ApiError(UNAUTHENTICATED, "The key was revoked while the request was waiting.") from None
     if changed_only and after_revision is not None:
         made = TaskDocument.since(task, after_revision, caller.clock.now())
     else:
@@ -225,30 +230,30 @@ async def retry(caller: SignedIn, task: OfUnfinished) -> TaskDocument:
 @router.post("/tasks/{task_id}/pause", summary="Pauses a task")
 @serves(Service.pause)
 async def pause(caller: SignedIn, task: OfTask) -> TaskDocument:
-    """The task finishes the nodes that it has begun, then waits until someone resumes it."""
+    """The task finishes its current nodes, then waits until it is resumed."""
     return _task(caller, await caller.service.pause(task.id, caller.scope))
 
 
 @router.post("/tasks/{task_id}/resume", summary="Resumes a paused task")
 @serves(Service.resume)
 async def resume(caller: SignedIn, task: OfTask) -> TaskDocument:
-    """Its maintenance windows and gates still count."""
+    """Its maintenance windows and gates still apply."""
     return _task(caller, await caller.service.resume(task.id, caller.scope))
 
 
 @router.post("/tasks/{task_id}/approve", summary="Approves a task's canary")
 @serves(Service.approve)
 async def approve(caller: SignedIn, task: OfTask) -> TaskDocument:
-    """The canary takes shards, and the other nodes follow. You may approve it before it is back."""
+    """The canary starts receiving shards, and the other nodes follow. You can approve it in advance."""
     return _task(caller, await caller.service.approve(task.id, caller.scope))
 
 
 @router.post("/tasks/{task_id}/reject", summary="Rejects a task's canary")
 @serves(Service.reject)
 async def reject(caller: SignedIn, task: OfTask) -> TaskDocument:
-    """Answers once the canary's host has the old version.
+    """Responds when the old version is available on the canary's host.
 
-    The upgrade then ends as FAILED. At that moment a task of the kind REJECTING begins: see `undone_by`.
+    The upgrade then ends as FAILED, and a task of the kind REJECTING starts: see `undone_by`.
     """
     return _task(caller, await caller.service.reject(task.id, caller.scope))
 
@@ -256,14 +261,14 @@ async def reject(caller: SignedIn, task: OfTask) -> TaskDocument:
 @router.patch("/tasks/{task_id}/policy", summary="Changes a task's policy", openapi_extra=body_of(PolicyChangeBody))
 @serves(Service.set_policy)
 async def change_policy(caller: SignedIn, task: OfUnfinished) -> TaskDocument:
-    """A RUNNING task follows it from the next node on, a FAILED task after its retry."""
+    """A RUNNING task applies it starting with the next node, and a FAILED task after its retry."""
     body = native_parsed(PolicyChangeBody, caller.body)
     gates = None if body.gates is None else given_gates(body.gates)
     change = PolicyChange(body.canary, gates, body.windows)
     return _task(caller, await caller.service.set_policy(task.id, change, caller.scope))
 
 
-@router.post("/tasks/{task_id}/abort", summary="Ends a task")
+@router.post("/tasks/{task_id}/abort", summary="Aborts a task")
 @serves(Service.abort)
 async def abort(caller: SignedIn, task: OfUnfinished) -> TaskDocument:
     """The task ends at the next safe point. Shardlift restores all settings that it has changed."""
@@ -273,8 +278,8 @@ async def abort(caller: SignedIn, task: OfUnfinished) -> TaskDocument:
 def upgrade_request(found: Located) -> tuple[UpgradeRequest, UpgradeBody]:
     body = native_parsed(UpgradeBody, found.body)
     if body.snapshot:
-        remedy = "send the same body to `route` instead, which takes the snapshot and then begins the task"
-        raise UsageError("this call takes no snapshot", field="snapshot", value=True, remedy=remedy)
+        remedy = "send the same body to `route` instead, which takes the snapshot and then starts the task"
+        raise UsageError("this call does not take a snapshot", field="snapshot", value=True, remedy=remedy)
     return upgrade_request_of(found, body), body
 
 

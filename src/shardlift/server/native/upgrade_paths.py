@@ -51,9 +51,9 @@ class StartedPathDocument(UpgradePathDocument, UpgradeResponse):
 async def show_route(
     found: OfCluster,
     *,
-    summary: Annotated[bool, Query(description="Whether to ask the cluster, for `summary`")] = False,
+    summary: Annotated[bool, Query(description="Whether to query the cluster, for `summary`")] = False,
 ) -> UpgradePathDocument:
-    """The newest one, even if it has ended; 404 without one."""
+    """The latest one, even if it has ended; 404 if there is none."""
     made = await path_document(found.service, await found.service.upgrade_paths.newest(found.cluster))
     if summary:
         standing = await standings.of_cluster(found.service, found.cluster)
@@ -64,7 +64,7 @@ async def show_route(
 @router.post("/checks", summary="Finds and checks an upgrade path", openapi_extra=body_of(UpgradePathBody))
 @serves(UpgradePaths.plan)
 async def check_route(found: ToCheck) -> UpgradePathReportDocument:
-    """Changes nothing. One hop if one is enough."""
+    """Makes no changes. Returns a single hop if that is enough."""
     request, body = _request(found)
     report = await found.service.upgrade_paths.plan(found.cluster, request, body.via, snapshot=body.snapshot)
     checks = [hop.check for hop in report.hops]
@@ -72,12 +72,12 @@ async def check_route(found: ToCheck) -> UpgradePathReportDocument:
     return body.annotate(with_verdict(UpgradePathReportDocument.model_validate(report), verdict))
 
 
-@router.post("", summary="Begins an upgrade path", status_code=202, openapi_extra=body_of(UpgradePathBody))
+@router.post("", summary="Starts an upgrade path", status_code=202, openapi_extra=body_of(UpgradePathBody))
 @serves(UpgradePaths.begin)
 async def begin_route(found: OfCluster) -> StartedPathDocument:
-    """Answers after all checks, while the task of the first hop is RUNNING. The other hops follow by themselves.
+    """Responds after all checks, while the task of the first hop is RUNNING. The other hops follow automatically.
 
-    With `snapshot`, that task begins only once the snapshot is complete.
+    With `snapshot`, that task starts only after the snapshot has completed.
     """
     (request, body), paths = _request(found), found.service.upgrade_paths
     if body.snapshot:
@@ -91,14 +91,14 @@ async def begin_route(found: OfCluster) -> StartedPathDocument:
 @router.post("/resume", summary="Tries the next hop now")
 @serves(UpgradePaths.resume)
 async def resume_route(found: OfCluster) -> UpgradePathDocument:
-    """Otherwise Shardlift tries again every half minute."""
+    """Otherwise Shardlift retries every 30 seconds."""
     return await path_document(found.service, await found.service.upgrade_paths.resume(found.cluster))
 
 
-@router.post("/abort", summary="Ends an upgrade path")
+@router.post("/abort", summary="Aborts an upgrade path")
 @serves(UpgradePaths.abort)
 async def abort_route(found: OfCluster) -> UpgradePathDocument:
-    """Begins no further hop, and aborts the present task."""
+    """Aborts the current task, and starts no further hops."""
     return await path_document(found.service, await found.service.upgrade_paths.abort(found.cluster))
 
 

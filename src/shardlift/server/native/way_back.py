@@ -24,35 +24,37 @@ class RollbackBody(BaseModel):
     """The confirmation of a rollback."""
 
     model_config = ConfigDict(extra="forbid")
-    confirm: str = Field(default="", max_length=128, description="Name of the cluster; without it, nothing happens")
+    confirm: str = Field(default="", max_length=128, description="Name of the cluster, as confirmation")
     rehearse: Truth | None = Field(
         default=None,
-        description="First start the old release in a sandbox, which can take minutes; false skips it",
+        description="First start the old version in a sandbox, which can take minutes; false skips it",
     )
 
 
 class KeptAnswer(Document):
-    cluster_id: str = Field(description="Cluster id")
+    cluster_id: str = Field(description="Cluster ID")
     cluster_name: str = Field(description="Cluster name")
-    kept: KeptDocument = Field(description="The files for a rollback")
+    kept: KeptDocument = Field(description="The rollback data")
 
 
 class RollbackCheck(KeptAnswer):
     """What a rollback would do."""
 
-    losses: list[Text] = Field(description="What it loses, in sentences for people")
+    losses: list[Text] = Field(description="What it loses, in human-readable sentences")
 
 
 class FinalizeAnswer(KeptAnswer):
-    """The files that the hosts have kept until now."""
+    """The rollback data that was deleted."""
 
-    left: list[str] = Field(description="A line for each host that has not freed them yet; Shardlift tries again")
+    left: list[str] = Field(description="One line for each host that has not deleted it yet; Shardlift will retry")
 
 
 @router.post("/rollback/checks", summary="What a rollback would lose")
 @serves(WayBack.rollback)
 async def check_rollback(caller: SignedIn, task: OfTask) -> RollbackCheck:
-    """Only for administrators. Asks neither the cluster nor its hosts. If there is no rollback, the error says why."""
+    """Only for administrators. Contacts neither the cluster nor its hosts. If no rollback is possible, the error
+    explains why.
+    """
     kept, cluster = await caller.service.way_back.kept_of(task), await caller.service.cluster(task.cluster_id)
     return RollbackCheck(
         cluster_id=cluster.id,
@@ -64,18 +66,18 @@ async def check_rollback(caller: SignedIn, task: OfTask) -> RollbackCheck:
 
 @router.post(
     "/rollback",
-    summary="Returns all nodes to their old version and data",
+    summary="Rolls back all nodes to their old version and data",
     status_code=202,
     openapi_extra=body_of(RollbackBody),
 )
 @serves(WayBack.rollback)
 async def rollback(caller: SignedIn, task: OfTask) -> TaskDocument:
-    """Only for administrators. All that was written since the upgrade's stop is lost. Answers with a new task."""
+    """Only for administrators. All writes since the upgrade stopped the nodes are lost. Returns a new task."""
     body, cluster = native_parsed(RollbackBody, caller.body), await caller.service.cluster(task.cluster_id)
     if body.confirm != cluster.name:
         lost = losses(await caller.service.way_back.kept_of(task), caller.clock.now())[0]
         raise UsageError(
-            f"the request does not confirm the rollback with the name of the cluster. {lost}",
+            f"the request does not confirm the rollback with the cluster name. {lost}",
             field="confirm",
             value=body.confirm or None,
             remedy=f'send {{"confirm": "{cluster.name}"}}',
@@ -84,7 +86,7 @@ async def rollback(caller: SignedIn, task: OfTask) -> TaskDocument:
     return TaskDocument.of(back, caller.clock.now())
 
 
-@router.post("/finalize", summary="Frees the files that a rollback needs")
+@router.post("/finalize", summary="Deletes the rollback data")
 @serves(WayBack.finalize)
 async def finalize(caller: SignedIn, task: OfTask) -> FinalizeAnswer:
     """After this, no rollback is possible, and the cluster can be upgraded again."""

@@ -39,7 +39,7 @@ def error_page(request: Request, error: Exception, status: int) -> Response:
 
 def explained(request: Request, error: Exception) -> Shown:
     """Return the main part of the page of an error."""
-    message, remedy = "there is no such page", ""
+    message, remedy = "page not found", ""
     if isinstance(error, ShardliftError):
         message, remedy = error.message, error.remedy or ""
     elif isinstance(error, ApiError) and error.detail:

@@ -48,12 +48,12 @@ class Form:
     def require_name(self, name: str) -> None:
         """Raise UsageError unless the person has typed this name."""
         if self["confirm"] != name:
-            raise UsageError(f"the cluster is called {name}", field="confirm", remedy="type this name to confirm")
+            raise UsageError(f"the cluster's name is {name}", field="confirm", remedy="type this name to confirm")
 
     def require_sure(self) -> None:
         """Raise UsageError unless the person has ticked that they mean it."""
         if self["sure"] != "yes":
-            raise UsageError("this sets aside your own rules", field="sure", remedy="tick the box to confirm")
+            raise UsageError("this overrides your own policy", field="sure", remedy="select the checkbox to confirm")
 
     @property
     def windows(self) -> list[str]:

@@ -60,7 +60,7 @@ async def finish(request: Request) -> Response:
         remedy = "start again at /sign-in"
         if request.query_params.get("error") == "invalid_scope":
             remedy = (
-                "set SHARDLIFT_OIDC_SCOPES to the scopes that the provider gives this client, such as profile,email"
+                "set SHARDLIFT_OIDC_SCOPES to the scopes that the provider grants this client, such as profile,email"
             )
         raise ForbiddenError(f"the sign-in failed: {error}", remedy=remedy) from None
     if service.settings.oidc_groups_claim not in claims:
@@ -78,10 +78,10 @@ async def _userinfo(provider: StarletteOAuth2App, tokens: Mapping[str, Any]) -> 
     try:
         claims: Mapping[str, Any] = await provider.userinfo(token=tokens)
     except Exception as error:  # noqa: BLE001  (Authlib chooses its HTTP client, and so the errors)
-        _log.warning("userinfo_not_read", error=str(error), effect="the person has no groups")
+        _log.warning("userinfo_not_read", error=str(error), effect="the user has no groups")
         return {}
     if claims.get("sub") != tokens["userinfo"]["sub"]:  # Core 5.3.2 forbids to use them
-        _log.warning("userinfo_not_read", error="it names another person", effect="the person has no groups")
+        _log.warning("userinfo_not_read", error="it refers to a different user", effect="the user has no groups")
         return {}
     return claims
 
@@ -98,8 +98,8 @@ def _person(claims: Mapping[str, Any], settings: Settings) -> Person:
         role = Role.OPERATOR
     elif viewers and not groups & viewers:
         raise ForbiddenError(
-            f"{name} is in no group that may look here, by the provider's claim {settings.oidc_groups_claim!r}",
-            remedy="ask an administrator for one of the groups in SHARDLIFT_OIDC_VIEWERS",
+            f"{name} is not in any group with access, according to the provider's claim {settings.oidc_groups_claim!r}",
+            remedy="ask an administrator to add you to a group in SHARDLIFT_OIDC_VIEWERS",
         )
     return Person(name, role, None, account=hashlib.sha256(str(claims["sub"]).encode()).hexdigest())
 
@@ -110,7 +110,7 @@ async def _provider(request: Request) -> StarletteOAuth2App:
 
     settings = service_of(request).settings
     if not settings.oidc_issuer:
-        raise UsageError("this server has no provider to sign in with", remedy="set SHARDLIFT_OIDC_ISSUER")
+        raise UsageError("no identity provider is configured on this server", remedy="set SHARDLIFT_OIDC_ISSUER")
     known = request.app.state
     if not hasattr(known, "provider"):
         file, name = settings.oidc_client_secret_file, "SHARDLIFT_OIDC_CLIENT_SECRET_FILE"
@@ -130,7 +130,7 @@ async def _provider(request: Request) -> StarletteOAuth2App:
         await known.provider.load_server_metadata()
     except Exception as error:  # noqa: BLE001  (as in `_userinfo`)
         raise ShardliftError(
-            f"the provider {settings.oidc_issuer} does not say how to sign in: {error}",
-            remedy="check SHARDLIFT_OIDC_ISSUER, and that this server reaches it; a token still signs you in",
+            f"cannot load the configuration of the provider {settings.oidc_issuer}: {error}",
+            remedy="check SHARDLIFT_OIDC_ISSUER, and that this server can reach it; you can still sign in with a token",
         ) from None
     return known.provider

@@ -130,7 +130,7 @@ def require_host(request: Request) -> None:
         given = {settings.host.lower(), urlsplit(settings.page_url).hostname or "localhost"}
         if name not in _own_names() | given | settings.names_in("page_hosts"):
             raise ForbiddenError(
-                f"this server does not know the host name {name!r}",
+                f"the host name {name!r} is not allowed on this server",
                 remedy="add it to SHARDLIFT_PAGE_HOSTS, or use the server's address",
             ) from None
 
@@ -155,7 +155,7 @@ async def visitor(request: Request) -> Visitor:
         raise SignInNeededError("you are not signed in", remedy="run `shardlift open`, or paste a token")
     wait_s = limits_of(request).keys.take(person.counted)
     if wait_s:
-        raise ThrottledError(wait_s, "This person asks too often.")
+        raise ThrottledError(wait_s, "You have exceeded the rate limit.")
     act = current_act()
     if act is not None:
         act.door, act.actor, act.project_id = "page", f"person:{person.name}", person.project_id or ""
@@ -163,7 +163,7 @@ async def visitor(request: Request) -> Visitor:
     csrf = csrf_of(token)
     form = await read_form(request, owner=person.level is Level.OWNER) if request.method == "POST" else {}
     if request.method == "POST" and not secrets.compare_digest(form.get("csrf", "").encode(), csrf.encode()):
-        raise ForbiddenError("this form is too old", remedy="go back, reload the page, and send it again")
+        raise ForbiddenError("this form has expired", remedy="go back, reload the page, and submit it again")
     return Visitor(request, service, person, csrf, form)
 
 

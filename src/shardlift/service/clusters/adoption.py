@@ -63,11 +63,11 @@ class OtherClusterError(UsageError):
 
     def __init__(self, name: str, free: str, evidence: str) -> None:
         super().__init__(
-            f"Shardlift knows another cluster as {name}: {evidence}",
+            f"a different cluster is already registered as {name}: {evidence}",
             field="name",
             value=name,
-            remedy=f"choose another name, such as {free}; or add --replace, and Shardlift forgets the known cluster "
-            "with its tasks, its load balancer and its snapshot policy",
+            remedy=f"choose a different name, such as {free}; or add --replace to forget the registered cluster, "
+            "with its tasks, load balancer and snapshot policy",
         )
         self.free = free
 
@@ -156,7 +156,7 @@ class Adoption:
         scheme = "https" if access.urls[0].startswith("https:") else "http"
         if closed := [member.name for member in members if not places.get(member.name, ("",))[0]]:
             raise UsageError(
-                f"Shardlift cannot ask each node itself: there is no HTTP address of {some(closed)}",
+                f"Shardlift cannot query each node directly: no HTTP address for {some(closed)}",
                 remedy="remove `http.enabled: false` from their settings, restart them, then try again",
             )
         urls = {member.name: f"{scheme}://{places[member.name][0]}" for member in members}
@@ -196,11 +196,14 @@ class Adoption:
         if known_uuid is not None and cluster_uuid is not None:
             same = known_uuid == cluster_uuid
             return (
-                "" if same else f"that one has the cluster_uuid {named(known_uuid)}, and this one {named(cluster_uuid)}"
+                ""
+                if same
+                else f"the registered cluster has the cluster_uuid {named(known_uuid)}, and this one has "
+                f"{named(cluster_uuid)}"
             )
         nodes = {(node.name, (node.address, node.http_port)) for node in known.nodes}
         shared = any((name, _address(url)) in nodes for name, url in urls.items())
-        return "" if shared else "no node of this one has the name and the address of one of its nodes"
+        return "" if shared else "no node matches the name and address of a registered node"
 
     async def _supplant(self, other: Cluster, cluster: Cluster) -> None:
         async with self._held(other.id) as lease:
@@ -331,16 +334,19 @@ class Adoption:
     async def _require_restored(self, cluster: Cluster, lease: Lease, by_force: str) -> None:
         if cluster.kept is not None:
             raise RefusedError(
-                f"the hosts of {cluster.name} keep {cluster.kept.release} and its data, and only Shardlift frees them",
-                remedy=f"run `{command('shardlift task finalize {}', cluster.name)}`; if they are gone, {by_force}",
+                f"the hosts of {cluster.name} have rollback data for {cluster.kept.release}, which only Shardlift "
+                "can delete",
+                remedy=f"run `{command('shardlift task finalize {}', cluster.name)}`; if the hosts no longer exist, "
+                f"{by_force}",
             )
         if changes := await Journal(self._store.database, lease).open_changes():
             keys = ", ".join(sorted({change.key or "files on its hosts" for change in changes}))
             raise BusyError(
-                f"Shardlift has not restored yet what it changed on {cluster.name}: {keys}",
+                f"Shardlift has not yet restored its changes to {cluster.name}: {keys}",
                 field="cluster",
                 value=cluster.name,
-                remedy=f"bring the cluster back, and Shardlift restores it; or restore it yourself, and {by_force}",
+                remedy="start the cluster so that Shardlift can restore them; or restore them manually, and "
+                f"{by_force}",
             )
 
     async def _find_engines(
@@ -358,11 +364,12 @@ class Adoption:
             if engine.kind not in {"deb", "rpm", "archive"} or not engine.unit:
                 state = f"is installed as {engine.kind}" if engine.unit else "was not started by systemd"
                 raise UsageError(
-                    f"Shardlift cannot work on the host of {name}: the engine there {state}",
+                    f"Shardlift cannot manage the host of {name}: its engine {state}",
                     field="ssh",
                     value=name,
-                    remedy="for a Compose service, use --compose DIRECTORY instead of the URL; otherwise leave out "
-                    f"{'--here' if login.machine else '--ssh'}, and upgrade it with --by-hand or --host-command",
+                    remedy="for a Compose service, use --compose DIRECTORY instead of the URL; otherwise omit "
+                    f"{'--here' if login.machine else '--ssh'}, and upgrade it with --by-hand or "
+                    "--host-command",
                 )
         return found
 
@@ -373,10 +380,10 @@ class Adoption:
             return None
         if kind_of(known.driver).created:
             raise UsageError(
-                f"Shardlift itself has created the cluster {name}",
+                f"the cluster {name} was created by Shardlift",
                 field="name",
                 value=name,
-                remedy="choose another name for the adopted one",
+                remedy="choose a different name for the adopted cluster",
             )
         return known
 

@@ -25,7 +25,7 @@ async def discover_compose_cluster(access: Access, settings: Settings) -> Discov
         raise UsageError(
             "a fingerprint is not needed with --compose, because Shardlift connects inside the container",
             field="--fingerprint",
-            remedy="leave it out",
+            remedy="omit it",
         )
     connection = ComposeConnection(access.ssh, access.compose, settings)
     try:
@@ -73,10 +73,10 @@ def _select_services(access: Access, project: ComposeProject) -> list[str]:
     by_host = {service.lower(): service for service in project.nodes}
     if unknown := [host for host in named if host not in by_host]:
         raise UsageError(
-            f"with --compose, a URL only selects a service, and {unknown[0]} is none with a node",
+            f"with --compose, a URL only selects a service, and {unknown[0]} is not a service with a node",
             field="URL",
             value=access.urls[named.index(unknown[0])],
-            remedy=f"leave out the URL, or give one such as http://{next(iter(project.nodes))}",
+            remedy=f"omit the URL, or specify one such as http://{next(iter(project.nodes))}",
         )
     return [by_host[host] for host in named] or list(project.nodes)
 

@@ -47,17 +47,17 @@ _NODE_NAMES = {
 def check_name(name: str) -> None:
     """Raises UsageError unless Shardlift may create a cluster of this name."""
     if len(name) < _SHORTEST or not _NAME.fullmatch(name):
-        raise _bad_name(name, f"use {_SHORTEST} to 32 letters, digits, - or _, beginning with a letter")
+        raise _bad_name(name, f"use {_SHORTEST} to 32 letters, digits, - or _, starting with a letter")
 
 
 def check_own_name(name: str) -> None:
     """Raises UsageError unless people may give this name to a cluster of their own, such as `dev` or `search.prod`."""
     if not _OWN_NAME.fullmatch(name):
-        raise _bad_name(name, "use 1 to 32 letters, digits, - . or _, beginning with a letter")
+        raise _bad_name(name, "use 1 to 32 letters, digits, - . or _, starting with a letter")
 
 
 def _bad_name(name: str, remedy: str) -> UsageError:
-    return UsageError(f"{name!r} cannot name a cluster", field="name", value=name, remedy=remedy)
+    return UsageError(f"{name!r} is not a valid cluster name", field="name", value=name, remedy=remedy)
 
 
 def validate(request: CreateCluster) -> None:
@@ -66,35 +66,39 @@ def validate(request: CreateCluster) -> None:
     total = sum(group.count for group in request.groups)
     kind = kind_of(request.driver)
     if not (most := kind.nodes_max):
-        remedy = "create it yourself, then run `shardlift cluster adopt NAME URL`"
-        raise UsageError("Shardlift cannot create such a cluster", field="driver", value=request.driver, remedy=remedy)
+        remedy = "create it manually, then run `shardlift cluster adopt NAME URL`"
+        raise UsageError(
+            "Shardlift cannot create this kind of cluster", field="driver", value=request.driver, remedy=remedy
+        )
     if total < 1 or total > most or any(group.count < 1 for group in request.groups):
-        raise UsageError(f"a cluster has 1 to {most} nodes", field="nodes", value=total, remedy="change the number")
+        raise UsageError(
+            f"a cluster must have 1 to {most} nodes", field="nodes", value=total, remedy="change the number"
+        )
     kinds = {group.instance_type for group in request.groups}
     if not kinds & {InstanceType.ESS, InstanceType.MASTER}:
         raise UsageError(
-            "no node of this cluster can become master",
+            "this cluster has no master-eligible node",
             field="roles",
             value=",".join(sorted(kinds)),
             remedy="add data nodes (data=3) or dedicated masters (master=3)",
         )
     if not request.zones or not all(ZONE.fullmatch(zone) for zone in request.zones):
         raise UsageError(
-            "a zone's name has 1 to 64 letters, digits, - . or _",
+            "a zone name must be 1 to 64 letters, digits, - . or _",
             field="zones",
             value=",".join(request.zones),
-            remedy="give zones as a,b,c",
+            remedy="specify zones as a,b,c",
         )
     if len(set(request.zones)) != len(request.zones):
         raise UsageError(
-            "a zone is named twice", field="zones", value=",".join(request.zones), remedy="name each zone once"
+            "a zone is listed twice", field="zones", value=",".join(request.zones), remedy="list each zone once"
         )
     if request.simulation is not None and kind.real:
         raise UsageError(
-            "only simulated clusters take data and a speed",
+            "only simulated clusters accept a data size and a speed",
             field="driver",
             value=request.driver,
-            remedy="choose the driver sim, or leave them out",
+            remedy="use the sim driver, or omit these options",
         )
     if not kind.real:
         data_nodes = sum(group.count for group in request.groups if group.instance_type in _WITH_DATA)
@@ -197,7 +201,7 @@ class ClusterMaker:
         )
         if not same:
             raise UsageError(
-                f"an earlier `cluster create` of {known.name} has not ended, and it had other options",
+                f"an earlier `cluster create` for {known.name} did not finish, and used different options",
                 field="name",
                 value=known.name,
                 remedy="repeat it with the same options, or first run "
@@ -266,7 +270,7 @@ class ClusterMaker:
                 await asyncio.sleep(0)
                 if await driver.process(node) is None:
                     tail = "\n".join(await driver.log_tail(node))
-                    raise DriverError(f"{node.name} ended while it was starting:\n{tail}", remedy="see its log above")
+                    raise DriverError(f"{node.name} exited during startup:\n{tail}", remedy="check its log above")
             with suppress(EngineError):
                 if {member.name for member in await engine.nodes()} == expected:
                     health = await engine.health(wait_status=Health.GREEN, timeout_s=_JOIN_POLL_S)
@@ -276,7 +280,7 @@ class ClusterMaker:
         tails = "\n".join([line for node in cluster.nodes for line in await driver.log_tail(node, 10)])
         raise DriverError(
             f"the nodes did not form a green cluster within {bound_s:.0f} s:\n{tails}",
-            remedy="see the nodes' logs above, or raise SHARDLIFT_BOOT_TIMEOUT_S",
+            remedy="check the node logs above, or increase SHARDLIFT_BOOT_TIMEOUT_S",
         )
 
 

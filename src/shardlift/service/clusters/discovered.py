@@ -31,18 +31,22 @@ class DiscoveredCluster:
 def with_hosts(access: Access, login: SshLogin | None, *, here: bool, project: ComposeProject | None) -> Access:
     """Return the access with the way to its hosts: SSH, this machine, or neither. Raises UsageError."""
     if not access.urls and project is None:
-        raise UsageError("the URL is missing", field="urls", remedy="give one, or the directory of a Compose project")
+        raise UsageError(
+            "the URL is missing", field="urls", remedy="specify a URL, or the directory of a Compose project"
+        )
     if project is not None and not project.directory.isprintable():
-        raise UsageError("the directory's name has control characters", field="compose", remedy="rename it")
+        raise UsageError("the directory name contains control characters", field="compose", remedy="rename it")
     if project is not None and project.host and not _HOST.fullmatch(project.host):
         raise UsageError(
-            "the Docker host is neither a name nor an address",
+            "the Docker host is not a valid name or address",
             field="--ssh",
             value=project.host,
-            remedy="give only the host, and set its port in your SSH configuration",
+            remedy="specify only the host, and set its port in your SSH configuration",
         )
     if here and project is not None and project.host:
-        raise UsageError(f"the project is on {project.host}, not here", field="here", remedy="give only one of them")
+        raise UsageError(
+            f"the project is on {project.host}, not on this machine", field="here", remedy="specify only one of them"
+        )
     if here or (project is not None and not project.host):
         login = SshLogin(None, login.sudo_password if login else None, machine=read_machine_id())
     return replace(access, ssh=login or (SshLogin() if project else None), compose=project)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime
 from urllib.parse import urlsplit
 
@@ -104,6 +104,10 @@ async def check_existing(
     if high_s is not None:
         findings += new_indices_findings(name, seen, high_s)
     check = CheckReport.of(asked, findings, plan, forecast)
+    if check.needs_downtime:
+        restart = replace(asked, strategy=Strategy.IN_PLACE, downtime=True, batch_size=1)
+        plan, forecast, findings = plan_and_forecast(restart)
+        check = replace(check, with_downtime=CheckReport.of(restart, findings, plan, forecast))
     is_local = await asyncio.to_thread(is_local_address, urlsplit(access.urls[0]).hostname or "")
     return ExistingReport(asked.cluster, seen, image, check, low_s, high_s, tuple(sorted(engine.refused)), is_local)
 
@@ -115,12 +119,12 @@ def restart_under_way(seen: Observation) -> str | None:
     registered for a shutdown.
     """
     if seen.leaving:
-        return f"registered for a shutdown: {', '.join(sorted(seen.leaving))}"
+        return f"registered for shutdown: {', '.join(sorted(seen.leaving))}"
     enable = seen.settings.effective(ALLOCATION_ENABLE) or "all"
     waiting = sum(copy.unassigned_reason in _NODE_GONE for copy in seen.shards)
     if enable == "all" or not waiting:
         return None
-    return f"{ALLOCATION_ENABLE} is {enable!r}, and shard copies that wait for a missing node: {waiting}"
+    return f"{ALLOCATION_ENABLE} is {enable!r}; shard copies waiting for a missing node: {waiting}"
 
 
 def cluster_of(

@@ -66,7 +66,7 @@ class Hooks:
                 f"cluster {cluster.name} has no nodes of these types",
                 field="types",
                 value=",".join(hook.types),
-                remedy="name types that it has",
+                remedy="specify node types that the cluster has",
             )
         load_balancer = self._backend.load_balancer(cluster, hook, self._settings)
         return None not in [await load_balancer.pools(node) for node in nodes]
@@ -85,26 +85,26 @@ def _command(hook: TrafficHook) -> TrafficHook:
     line = " ".join(hook.argv)
     if not hook.argv or len(hook.argv) > _PARTS_MAX or len(line) > _TEXT_MAX or "\0" in line:
         raise UsageError(
-            f"a command has 1 to {_PARTS_MAX} words and {_TEXT_MAX} characters",
+            f"a command must have 1 to {_PARTS_MAX} words, and at most {_TEXT_MAX} characters",
             field="command",
             value=line[:100],
-            remedy="put more into a script and name that",
+            remedy="move a longer command into a script",
         )
     names = _placeholders(line, "command", line)
     if "action" not in names or not names & {"node", "address"}:
         raise UsageError(
-            "a command needs the action and the node",
+            "the command must include the action and the node",
             field="command",
             value=line,
-            remedy="give it {action} and one of {node} and {address}, as in '/usr/local/bin/lb {action} {address}'",
+            remedy="add {action} and either {node} or {address}, as in '/usr/local/bin/lb {action} {address}'",
         )
     program = shutil.which(hook.argv[0])
     if program is None:
         raise UsageError(
-            f"there is no program {hook.argv[0]!r} that Shardlift can run",
+            f"{hook.argv[0]!r} is not an executable program",
             field="command",
             value=line,
-            remedy="name it by its absolute path, and make it executable",
+            remedy="specify its absolute path, and make it executable",
         )
     return replace(hook, argv=(os.path.abspath(program), *hook.argv[1:]))  # noqa: PTH100  (keeps links as they are)
 
@@ -121,26 +121,32 @@ def _http(hook: TrafficHook) -> TrafficHook:
             "Shardlift cannot call this URL",
             field="url",
             value=shown,
-            remedy="give http://HOST:PORT/PATH or https://...",
+            remedy="specify http://HOST:PORT/PATH or https://...",
         )
     if "{" in parts.netloc:
         raise UsageError(
-            "a placeholder may not choose the host", field="url", value=shown, remedy="put it into path or query"
+            "the host cannot contain a placeholder",
+            field="url",
+            value=shown,
+            remedy="put it in the path or query string",
         )
     _placeholders(hook.url, "url", shown)
     if hook.method not in _METHODS:
         known = ", ".join(_METHODS)
         raise UsageError(
-            f"no method {hook.method!r}", field="method", value=hook.method, remedy=f"choose one of: {known}"
+            f"unknown method {hook.method!r}", field="method", value=hook.method, remedy=f"choose one of: {known}"
         )
     if len(hook.headers) > _PARTS_MAX:
         raise UsageError(
-            f"a hook has at most {_PARTS_MAX} headers", field="header", value=len(hook.headers), remedy="leave some out"
+            f"a hook can have at most {_PARTS_MAX} headers",
+            field="header",
+            value=len(hook.headers),
+            remedy="remove some of them",
         )
     for name, value in hook.headers:
         if not _HEADER.fullmatch(name) or len(value) > _TEXT_MAX or not value.isascii() or not value.isprintable():
             raise UsageError(
-                "a header is not usable", field="header", value=name[:30], remedy="give it as 'Name: value', in ASCII"
+                "a header is invalid", field="header", value=name[:30], remedy="specify it as 'Name: value', in ASCII"
             )
     return hook
 
@@ -154,15 +160,15 @@ def _haproxy(hook: TrafficHook) -> TrafficHook:
             "this is not a runtime socket",
             field="haproxy",
             value=hook.socket[:100],
-            remedy="give its absolute path, or HOST:PORT, as HAProxy's `stats socket` has it",
+            remedy="specify its absolute path or HOST:PORT, as in HAProxy's `stats socket`",
         )
     named = 0 < len(hook.backends) <= _PARTS_MAX and all(_BACKEND.fullmatch(one) for one in hook.backends)
     if not named:
         raise UsageError(
-            "these are not names of HAProxy backends",
+            "these are not valid HAProxy backend names",
             field="backend",
             value=",".join(hook.backends)[:100],
-            remedy="give the name behind `backend` or `listen` in its configuration; repeat --backend for several",
+            remedy="specify the name after `backend` or `listen` in its configuration; repeat --backend for each one",
         )
     return hook
 
@@ -172,14 +178,15 @@ def _placeholders(text: str, field: str, shown: str) -> set[str]:
     unknown = sorted(names - set(PLACEHOLDERS))
     if unknown:
         known = ", ".join(f"{{{name}}}" for name in PLACEHOLDERS)
-        raise UsageError(
-            f"there is no placeholder {{{unknown[0][:30]}}}", field=field, value=shown, remedy=f"there are {known}"
-        )
+        raise UsageError(f"unknown placeholder {{{unknown[0][:30]}}}", field=field, value=shown, remedy=f"use {known}")
     return names
 
 
 def _within(field: str, value_s: float, most_s: float) -> None:
     if not math.isfinite(value_s) or not 0 < value_s <= most_s:
         raise UsageError(
-            f"this must be more than 0 and at most {most_s:.0f} seconds", field=field, value=value_s, remedy="change it"
+            f"this must be greater than 0 and at most {most_s:.0f} seconds",
+            field=field,
+            value=value_s,
+            remedy="specify a value in that range",
         )

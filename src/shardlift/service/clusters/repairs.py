@@ -45,8 +45,8 @@ class Repairs:
             newest = (await self._store.newest_tasks([cluster.id])).get(cluster.id)
             if half := [name for name in left_half_done(newest) if name in names]:
                 raise RefusedError(
-                    f"a task has ended in the middle of its work on {some(half)}",
-                    remedy="retry that task, or begin a new one: it repairs this node first",
+                    f"a task ended partway through its work on {some(half)}",
+                    remedy="retry that task, or start a new one, which repairs this node first",
                 )
             driver = able(self._backend.hosts(cluster), Driver, "start nodes")
             await on_each([cluster.node(name) for name in names], driver.start)

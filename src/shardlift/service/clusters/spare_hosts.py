@@ -42,14 +42,17 @@ class SpareHosts:
         hosts = self._backend.hosts(cluster)
         if isinstance(hosts, Provisioner):
             raise UsageError(
-                f"the nodes of {cluster.name} run on this machine, and need no other host",
+                f"the nodes of {cluster.name} run on this machine, so they cannot use spare hosts",
                 field="cluster",
                 value=cluster.name,
-                remedy="register hosts for clusters that you have adopted",
+                remedy="register spare hosts only for adopted clusters",
             )
         if not ZONE.fullmatch(zone):
             raise UsageError(
-                "a zone's name has 1 to 64 letters, digits, - . or _", field="zone", value=zone, remedy="choose another"
+                "a zone name must be 1 to 64 letters, digits, - . or _",
+                field="zone",
+                value=zone,
+                remedy="choose a different name",
             )
         found = await hosts.survey(cluster.nodes[0], host)
         taken = next((node for node in cluster.nodes if node.address in {host, found.address}), None)

@@ -138,14 +138,14 @@ def _unpack(file: IO[bytes], database: Path) -> dict[str, str]:
     """
     texts: dict[str, str] = {}
     if not any(file.read(tarfile.BLOCKSIZE)):  # tarfile would take zeros for LZMA, and read all of them
-        raise _no_backup("it is empty, or begins with zeros")
+        raise _no_backup("it is empty, or starts with zeros")
     file.seek(0)
     try:
         with tarfile.open(fileobj=file, mode="r:*") as archive:
             for member in archive:
                 content = archive.extractfile(member) if member.isreg() and not member.issparse() else None
                 if content is None or member.name not in {*_NEEDED, _PROFILE}:
-                    raise _no_backup(f"it has {member.name[:100]!r}")
+                    raise _no_backup(f"it contains {member.name[:100]!r}")
                 if member.name == _DATABASE:
                     with database.open("wb") as sink:
                         shutil.copyfileobj(content, sink)
@@ -157,15 +157,15 @@ def _unpack(file: IO[bytes], database: Path) -> dict[str, str]:
         raise _no_backup(str(error)) from None
     missing = _NEEDED - texts.keys() - ({_DATABASE} if database.exists() else set())
     if missing:
-        raise _no_backup(f"it lacks {', '.join(sorted(missing))}")
+        raise _no_backup(f"it is missing {', '.join(sorted(missing))}")
     if not re.fullmatch("[0-9a-f]{32}", texts[_ID]):
-        raise _no_backup(f"{_ID} is not the id of a home")
+        raise _no_backup(f"{_ID} is not a valid state directory ID")
     return texts
 
 
 def _no_backup(why: str) -> UsageError:
     return UsageError(
-        f"the file is not a complete backup of Shardlift: {why}", remedy="name a file that `shardlift backup` has made"
+        f"the file is not a complete Shardlift backup: {why}", remedy="specify a file created by `shardlift backup`"
     )
 
 
@@ -195,17 +195,17 @@ def _postgresql() -> Any:
 def _require_database(path: Path) -> None:
     if is_empty(path):
         raise UsageError(
-            f"this home has no database: {path} is missing or empty",
+            f"this state directory has no database: {path} is missing or empty",
             field="SHARDLIFT_HOME",
             value=str(path.parent),
-            remedy="set SHARDLIFT_HOME to the home that you mean",
+            remedy="set SHARDLIFT_HOME to the correct state directory",
         )
 
 
 def _require_url(settings: Settings) -> None:
     if not settings.database_url:
         raise UsageError(
-            "SHARDLIFT_DATABASE_URL is not set, so it is unknown which PostgreSQL database to use",
+            "SHARDLIFT_DATABASE_URL is not set, so the PostgreSQL database is unknown",
             field="SHARDLIFT_DATABASE_URL",
             value="",
             remedy="set it to the URL of that database, such as postgresql://user:password@db.example.com/shardlift",

@@ -80,7 +80,7 @@ class ImageFiles:
         """
         note("image.add", subject=file[-128:])
         if not Path(file).is_absolute():
-            raise UsageError("the path is not absolute", field="file", value=file, remedy="begin it with /")
+            raise UsageError("the path is not absolute", field="file", value=file, remedy="start it with /")
 
         def add() -> Image:
             prepare_home(self._settings.home)
@@ -91,7 +91,7 @@ class ImageFiles:
                     f"the server cannot use the file {file}: {error.strerror or error}",
                     field="file",
                     value=file,
-                    remedy="check that the user that runs the server can read it, and that the disk has free space",
+                    remedy="check that the server's user can read it, and that the disk has free space",
                 ) from None
 
         return await asyncio.to_thread(add)

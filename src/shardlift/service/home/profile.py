@@ -37,13 +37,13 @@ def profile_of(path: Path) -> Credentials | None:
         return None
     except PermissionError:
         raise UsageError(
-            f"you have no right to read {path}",
+            f"you do not have permission to read {path}",
             remedy="run the command as the owner of the file, or set SHARDLIFT_HOME",
         ) from None
     except (OSError, ValueError, KeyError, TypeError):
         raise UsageError(
             f"{path} has no usable [default] section",
-            remedy="restore it from a backup; or move it away, then run `shardlift key create --project NAME`",
+            remedy="restore it from a backup; or move it elsewhere, then run `shardlift key create --project NAME`",
         ) from None
 
 
@@ -102,9 +102,9 @@ async def default_project(service: Service) -> str:
     projects = await service.projects()
     if len(projects) > 1:
         raise UsageError(
-            "there are several projects, and this home has no profile that names one",
+            "there are several projects, and this state directory has no profile that selects one",
             field="project",
-            remedy=f"name one of these projects: {', '.join(project.name for project in projects)}",
+            remedy=f"specify one of these projects: {', '.join(project.name for project in projects)}",
         )
     return projects[0].id
 

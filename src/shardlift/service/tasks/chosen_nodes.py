@@ -34,10 +34,10 @@ def one_node(cluster: Cluster, ref: str, field: str, error: type[ShardliftError]
             node = cluster.nodes[int(word) - 1]
             if others := [name for name in numbered if name != node.name]:
                 raise UsageError(
-                    f"{word} can mean {node.name}, which is at that position, or {some(others)}",
+                    f"{word} could mean {node.name}, which is at that position, or {some(others)}",
                     field=field,
                     value=ref,
-                    remedy="write the name of the node",
+                    remedy="specify the node name",
                 )
             return node
         hint = f"did you mean {some(numbered)}? " if numbered else ""
@@ -59,8 +59,8 @@ def named_nodes(cluster: Cluster, refs: Sequence[str], field: str) -> tuple[list
     exact = {key: node for node in cluster.nodes for key in (node.id, node.name)}
     searched = {ref for ref in refs if ref not in exact and ("*" in ref or ref.isdecimal())}
     if len(searched) > _SEARCHES_MAX:
-        reason = f"at most {_SEARCHES_MAX} patterns and positions"
-        raise UsageError(reason, field=field, value=len(searched), remedy="write the names of the nodes")
+        reason = f"specify at most {_SEARCHES_MAX} patterns and positions"
+        raise UsageError(reason, field=field, value=len(searched), remedy="use node names instead")
     found, lenient = [], not exact.keys().isdisjoint(refs)
     mistakes: list[UsageError] = []
     for ref in refs:

@@ -80,14 +80,16 @@ class Comparisons:
         fail_on = parse_selectors(request.fail_on)
         if not self._backend.hosts(cluster).inspects:
             raise UsageError(
-                f"a comparison needs a sandbox on a host, and Shardlift does not log in on those of {cluster.name}",
+                f"a comparison needs a sandbox on a host, and Shardlift has no access to the hosts of {cluster.name}",
                 field="cluster",
                 value=cluster.name,
-                remedy="it works for clusters that were adopted with --ssh, --here or --compose",
+                remedy="adopt the cluster with --ssh, --here or --compose",
             )
         if not 0 <= (request.listen_s or 0) <= LISTEN_MAX_S:
-            remedy = f"give 0 to {LISTEN_MAX_S // 3600} hours"
-            raise UsageError("it cannot listen for so long", field="listen", value=request.listen_s, remedy=remedy)
+            remedy = f"specify 0 to {LISTEN_MAX_S // 3600} hours"
+            raise UsageError(
+                "the capture duration is out of range", field="listen", value=request.listen_s, remedy=remedy
+            )
         require_free(cluster)
         await require_idle(self._store.database, cluster)
         image = self._backend.target(cluster, request.image)
@@ -127,7 +129,9 @@ class Comparisons:
             members = {node: seen.members[node.name] for node in nodes if node.name in seen.members}
             if not members:
                 names = some([node.name for node in nodes])
-                raise RefusedError(f"{names} is not in the cluster now", remedy="choose another host with --on")
+                raise RefusedError(
+                    f"{names} is not currently in the cluster", remedy="choose a different host with --on"
+                )
             oldest = min(members.values(), key=lambda one: one.release)
             _require_comparable(cluster, oldest, image)
             assert engine.samples is not None, "a cluster with SSH is real"
@@ -154,13 +158,15 @@ class Comparisons:
         if good := [name for name in rooms if not lacks[name]]:
             return min(good, key=lambda name: not rooms[name].repositories)
         raise RefusedError(
-            "; ".join(f"the host of {name} has no room for a sandbox: {lack}" for name, lack in lacks.items()),
-            remedy="make room there, or choose another host with --on",
+            "; ".join(
+                f"the host of {name} has insufficient resources for a sandbox: {lack}" for name, lack in lacks.items()
+            ),
+            remedy="free up resources on it, or choose a different host with --on",
         )
 
     def _job(self, cluster: Cluster, image: Image, order: Comparison) -> Job:
         act, now = current_act(), self._clock.now()
-        stage = f"waiting until nothing else works on {cluster.name}"
+        stage = f"waiting for other work on {cluster.name} to finish"
         return Job(
             id=str(uuid.uuid4()),
             cluster_id=cluster.id,
@@ -187,7 +193,7 @@ class Comparisons:
         job = newest[0] if newest else await JobStore(self._store.database).get(spelled(ref))
         if job is None or job.cluster_id != cluster.id or job.comparison is None:
             start = command("shardlift compare {} --to VERSION", cluster.name)
-            raise NotFoundError(f"cluster {cluster.name} has no such comparison", remedy=f"`{start}` begins one")
+            raise NotFoundError(f"cluster {cluster.name} has no such comparison", remedy=f"run `{start}` to start one")
         return job
 
     @needs(Right.COMPARE)
@@ -220,19 +226,22 @@ def _node(cluster: Cluster, on: str) -> Node:
         f"no node of {cluster.name} has this name or address",
         field="on",
         value=on,
-        remedy=f"{did_you_mean(on, names)}the sandbox needs the installation of a node: {some(names)}",
+        remedy=f"{did_you_mean(on, names)}the sandbox needs a node's installation: {some(names)}",
     )
 
 
 def _require_comparable(cluster: Cluster, node: NodeSeen, image: Image) -> None:
     here, there = release_name(f"{node.engine}:{node.version}"), release_name(image.reference)
     if node.engine is EngineKind.ELASTICSEARCH and node.version.major < _FIRST_WITHOUT_TYPES:
-        raise RefusedError(f"Shardlift cannot compare {here}, whose indices have types", remedy="compare from 7 on")
+        raise RefusedError(
+            f"Shardlift cannot compare {here}, because its indices have mapping types",
+            remedy="use compare with version 7 or later",
+        )
     why = None if node.version == image.version else hop_allowed(node.engine, node.version, image.engine, image.version)
     if node.engine is not image.engine or why:
         check = command("shardlift check {} --to {}", cluster.name, image.reference)
         raise RefusedError(
-            f"{there} cannot start on the data of {here}: {why or 'it is another package'}",
+            f"{there} cannot start with the data of {here}: {why or 'it is a different package'}",
             remedy=f"compare one hop of one engine at a time; `{check}` shows the hops",
         )
 
@@ -244,11 +253,14 @@ async def _require_data(cluster: Cluster, seen: Observation, samples: Samples, p
         catalogue.add(index)
     for pattern in (one for one in patterns if not one.startswith("-") and not catalogue.meant([one])):
         why = next((choice.unusable(one) for one in seen.indices if one.name == pattern), "there is no such index")
-        remedy = f"{did_you_mean(pattern, usable)}name open indices, aliases or data streams, with * for any text"
+        remedy = f"{did_you_mean(pattern, usable)}specify open indices, aliases or data streams, with * as a wildcard"
         raise UsageError(f"{pattern} cannot be compared: {why}", field="indices", value=pattern, remedy=remedy)
     meant = sorted(catalogue.meant(patterns)) if patterns else usable
     if not meant:
-        raise RefusedError(f"cluster {cluster.name} has no index to compare", remedy="only its own indices count")
+        raise RefusedError(
+            f"cluster {cluster.name} has no index to compare",
+            remedy="create an index first; system indices are not compared",
+        )
     if seen.backups.keys().isdisjoint(meant):
         try:
             async with aclosing(samples.documents(meant[0])) as pages:
@@ -257,6 +269,7 @@ async def _require_data(cluster: Cluster, seen: Observation, samples: Samples, p
             if error.status == HTTPStatus.FORBIDDEN:
                 role = command("shardlift cluster role {} --compare", cluster.engine)
                 raise RefusedError(
-                    f"no snapshot has the indices of {cluster.name}, and the login may not read a sample of {meant[0]}",
-                    remedy=f"take a snapshot, or give the login the further role that `{role}` prints",
+                    f"no snapshot contains the indices of {cluster.name}, and the account cannot read a sample of "
+                    f"{meant[0]}",
+                    remedy=f"take a snapshot, or grant the account the additional role that `{role}` prints",
                 ) from None

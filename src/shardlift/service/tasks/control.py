@@ -17,9 +17,10 @@ from shardlift.service.tasks.policies import changed_policy
 from shardlift.store.store import Store, set_policy
 from shardlift.system.clock import Clock
 from shardlift.text.printed import command
+from shardlift.text.readable import counted
 
-_ANEW = "start a new upgrade for the nodes that are left"
-_NO_RETRY = {TaskStatus.RUNNING: "wait for its end", TaskStatus.SUCCESS: "there is nothing left to do"}
+_ANEW = "start a new upgrade for the remaining nodes"
+_NO_RETRY = {TaskStatus.RUNNING: "wait for it to finish", TaskStatus.SUCCESS: "no action is needed"}
 
 
 class TaskControl:
@@ -53,7 +54,7 @@ class TaskControl:
         if not any(node.canary for node in task.plan.nodes):
             raise RefusedError(
                 f"task {task.id} has no canary to approve",
-                remedy="nothing waits for approval; `shardlift upgrade --canary` makes the first node a canary",
+                remedy="no approval is needed; `shardlift upgrade --canary` makes the first node a canary",
             )
         if not task.approved:
             await self._store.request(task.id, approved=True)
@@ -66,13 +67,14 @@ class TaskControl:
         """
         policy = changed_policy(task.policy, change)
         if task.status is not TaskStatus.FAILED or task.aborting:
-            in_progress(task, "given another policy")
+            in_progress(task, "given a different policy")
         if change.canary and not task.policy.canary:
             raise UsageError(
                 f"task {task.id} was planned without a canary",
                 field="canary",
                 value=True,
-                remedy="pause the task to look at a node, or abort it and start one with a canary for the nodes left",
+                remedy="pause the task to inspect a node, or abort it and start a task with a canary for the "
+                "remaining nodes",
             )
         if policy == task.policy:
             return
@@ -82,7 +84,7 @@ class TaskControl:
 
         if not await set_policy(self._store.database, task.id, changed, approved=change.canary is False):
             raise RefusedError(
-                f"task {task.id} has ended meanwhile", remedy="start a new upgrade for the nodes that are left, if any"
+                f"task {task.id} has already ended", remedy="start a new upgrade for any remaining nodes"
             )
 
     async def retry(self, task: Task) -> None:
@@ -95,8 +97,8 @@ class TaskControl:
         _require_not_rejected(task, "retried")
         if task.status is not TaskStatus.RUNNING or task.execute_times == 1 or task.aborting:
             raise RefusedError(
-                f"task {task.id} is {task.status}{' and was aborted' if task.aborting else ''}; only a FAILED one that "
-                "was not aborted can be retried",
+                f"task {task.id} is {task.status}{' and was aborted' if task.aborting else ''}; only a FAILED task "
+                "that was not aborted can be retried",
                 remedy=(not task.aborting and _NO_RETRY.get(task.status)) or _ANEW,
             )
 
@@ -107,13 +109,13 @@ class TaskControl:
         if task.aborting:
             return
         if task.status in {TaskStatus.SUCCESS, TaskStatus.PARTIAL_FAILED}:
-            raise RefusedError(f"task {task.id} has ended already: {task.status}", remedy="there is nothing to abort")
+            raise RefusedError(f"task {task.id} has already ended: {task.status}", remedy="there is nothing to abort")
         image: Image | None = None
         status = TaskStatus.PARTIAL_FAILED if task.completed else TaskStatus.FAILED
         with suppress(NotFoundError):
             image = self._image(task.image_id)
         account = partial_account(task, task.completed, image)
-        await self._store.request_abort(task.id, status, f"given up on request: {account} or as the failure left them")
+        await self._store.request_abort(task.id, status, f"aborted on request: {account} or as the failure left them")
 
     async def with_turns(self, tasks: tuple[Task, ...]) -> tuple[Task, ...]:
         """Return the tasks. Those that wait for their turn get their place in the queue."""
@@ -125,8 +127,9 @@ class TaskControl:
         if position < 1 or task.status is not TaskStatus.RUNNING:
             return task
         reason = (
-            f"its turn: {position} task{'s' * (position > 1)} before it, since at most {self._project_max} clusters of "
-            "a project are worked on at a time; abort or pause another, or raise SHARDLIFT_PROJECT_CLUSTERS_MAX"
+            f"its turn: {position} task{'s' * (position > 1)} ahead in the queue, because at most "
+            f"{counted(self._project_max, 'task')} per project can run at a time; abort or pause another task, "
+            "or increase SHARDLIFT_PROJECT_CLUSTERS_MAX"
         )
         return replace(task, queue_position=position, between_nodes=Wait(WaitKind.QUEUE, reason))
 
@@ -134,8 +137,8 @@ class TaskControl:
 def _require_not_rejected(task: Task, what: str) -> None:
     if task.rejected:
         raise RefusedError(
-            f"task {task.id} cannot be {what}: an operator has rejected its canary",
-            remedy="start a new upgrade once the canary runs its old version again",
+            f"task {task.id} cannot be {what}: an operator rejected its canary",
+            remedy="start a new upgrade when the canary is running its old version again",
         )
 
 
@@ -145,10 +148,10 @@ def in_progress(task: Task, what: str) -> None:
     if task.status is TaskStatus.RUNNING and not task.aborting:
         return
     if task.status is TaskStatus.RUNNING:
-        remedy = "wait until it ends at the next safe point"
+        remedy = "wait for it to stop at the next safe point"
     elif task.status is TaskStatus.FAILED and not task.aborting:
-        remedy = f"`{command('shardlift task retry {}', task.id)}` lets it go on from the sub-step that failed"
+        remedy = f"run `{command('shardlift task retry {}', task.id)}` to continue from the failed sub-step"
     else:
-        remedy = "start a new upgrade for the nodes that are left, if any"
+        remedy = "start a new upgrade for any remaining nodes"
     state = "being aborted" if task.aborting and task.status is TaskStatus.RUNNING else str(task.status)
     raise RefusedError(f"task {task.id} cannot be {what}: it is {state}", remedy=remedy)

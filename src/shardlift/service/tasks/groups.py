@@ -144,7 +144,7 @@ class Groups:
         """Return the clusters in their order. Raises the same NotFoundError for a group of another project."""
         jobs = [one for one in await self._jobs.of_group(group_id) if project_id in {None, one.project_id}]
         if not jobs:
-            raise NotFoundError("there is no such group", remedy="`shardlift route show CLUSTER --json` has its id")
+            raise NotFoundError("group not found", remedy="`shardlift route show CLUSTER --json` shows its ID")
         clusters = {one.id: one for one in (await self._store.clusters(jobs[0].project_id, 1, None))[1]}
         return tuple(Member(clusters[one.cluster_id], one.as_path()) for one in jobs if one.cluster_id in clusters)
 
@@ -154,12 +154,14 @@ def _refusal(stuck: Sequence[Checked], *, alone: bool) -> ShardliftError:
     for one in stuck:
         if one.error is not None and not one.blocking:
             if not alone:
-                one.error.message = f"no cluster has begun, because of {one.cluster.name}: {one.error.message}"
+                one.error.message = f"no upgrade was started, because of {one.cluster.name}: {one.error.message}"
             return one.error
     findings = tuple(found if alone else _of(one.cluster, found) for one in stuck for found in one.blocking)
     names = ", ".join(one.cluster.name for one in stuck)
     return RefusedError(
-        f"cluster {names} cannot begin now" if alone else f"no cluster has begun, because {names} cannot begin now",
+        f"cluster {names} cannot be upgraded now"
+        if alone
+        else f"no upgrade was started, because {names} cannot be upgraded now",
         findings,
         remedy="; ".join(dict.fromkeys(one.remedy for one in findings)),
     )

@@ -46,8 +46,8 @@ def intent_of(cluster: Cluster, request: Move, spare_hosts: Mapping[str, str] | 
     `spare_hosts`: the zone of each host to which nodes of this cluster may move, None if they stay where they are.
     """
     if request.policy.downtime and not isinstance(request, RestartRequest):
-        reason = "only an upgrade and a restart can have a downtime"
-        raise UsageError(reason, field="downtime", value="true", remedy="leave it out")
+        reason = "only upgrades and restarts support --downtime"
+        raise UsageError(reason, field="downtime", value="true", remedy="omit it")
     if isinstance(request, MigrateRequest):
         intent = _migration(cluster, request)
         if spare_hosts is not None:
@@ -77,15 +77,15 @@ def check_migration(
     if mistyped := next((zone for zone in unknown if zone.lower() in by_letters), None):
         meant = by_letters[mistyped.lower()]
         raise NotFoundError(
-            f"there is no zone {mistyped}, but there is {meant}",
+            f"there is no zone {mistyped}, but there is a zone {meant}",
             field="target_az",
             value=mistyped,
-            remedy=f"write {meant}; if you mean another zone, add {mistyped} to SHARDLIFT_ZONES",
+            remedy=f"use {meant}; if you mean a new zone, add {mistyped} to SHARDLIFT_ZONES",
         )
     if unknown and closed:
         hint = did_you_mean(unknown[0], sorted(known_zones))
         raise NotFoundError(
-            f"there is no zone {unknown[0]}",
+            f"unknown zone {unknown[0]}",
             field="target_az",
             value=unknown[0],
             remedy=f"{hint}{_others(known_zones - {*source})}add the zone to SHARDLIFT_ZONES",
@@ -95,9 +95,9 @@ def check_migration(
             ZONE_KNOWN,
             Severity.WARN,
             zone,
-            "this zone is new: no node of the project is there",
+            "this zone is new: the project has no nodes in it",
             f"the known zones are {some(sorted(known_zones - {''}))}",
-            "check its spelling; if you set SHARDLIFT_ZONES to your zones, Shardlift refuses others",
+            "check the spelling; if you list your zones in SHARDLIFT_ZONES, Shardlift rejects all others",
         )
         for zone in unknown
     )
@@ -120,10 +120,10 @@ def _migration(cluster: Cluster, request: MigrateRequest) -> Intent:
         moves = spread(nodes, target)
     if not moves:
         raise UsageError(
-            f"the {request.inst_type} nodes are in {request.target} already",
+            f"the {request.inst_type} nodes are already in {request.target}",
             field="target_az",
             value=request.target,
-            remedy="choose other zones",
+            remedy="choose different zones",
         )
     return Intent(
         kind=TaskKind.AZ_MIGRATION,
@@ -146,7 +146,7 @@ def _dealt(cluster: Cluster, to_zones: Mapping[str, str], spare_hosts: Mapping[s
         if host is None:
             needed, there = sum(one == zone for one in to_zones.values()), [*spare_hosts.values()].count(zone)
             raise UsageError(
-                f"{needed} nodes of {cluster.name} would move to {zone}, and {there} spare hosts are there",
+                f"{needed} nodes of {cluster.name} would move to {zone}, which has {there} spare hosts",
                 field="cluster",
                 value=zone,
                 remedy=f"register more: `{command('shardlift host add {} HOST --zone {}', cluster.name, zone)}`",
@@ -160,7 +160,7 @@ def _replacement(cluster: Cluster, request: ReplaceRequest, spare_hosts: Mapping
     """Replace one node. It keeps its id, name and zone. Raises NotFoundError for an unknown node."""
     node = one_node(cluster, request.node, "node")
     if node.zone and (zone := spare_hosts.get(request.host, node.zone)) != node.zone:
-        reason = f"{request.host} is in zone {zone}, and {node.name} in {node.zone}"  # the engine would not know
+        reason = f"{request.host} is in zone {zone}, but {node.name} is in {node.zone}"  # the engine would not know
         raise UsageError(reason, field="host", value=request.host, remedy="choose a host in the node's zone")
     return Intent(
         kind=TaskKind.REPLACING,
@@ -184,14 +184,14 @@ def _restart(cluster: Cluster, request: RestartRequest) -> Intent:
             value=request.value,
             remedy=f"its nodes are of the types {some(sorted({node.instance_type for node in cluster.nodes}))}"
             if request.by == "role"
-            else "name nodes or zones, joined by commas",
+            else "specify nodes or zones, separated by commas",
         )
     if request.policy.downtime and len(names) < len(cluster.nodes):
         raise UsageError(
-            f"with a downtime all nodes stop together, but this chooses {len(names)} of {len(cluster.nodes)}",
+            f"a restart with downtime stops all nodes, but only {len(names)} of {len(cluster.nodes)} are selected",
             field="value",
             value=request.value,
-            remedy="choose no nodes, or leave out --downtime",
+            remedy="do not select nodes, or omit --downtime",
         )
     skipped = tuple(
         Finding(
@@ -220,7 +220,7 @@ def of_type(cluster: Cluster, inst_type: str, field: str) -> tuple[Node, ...]:
         return cluster.nodes
     if inst_type not in {*InstanceType}:
         raise UsageError(
-            f"no node type {inst_type!r}",
+            f"unknown node type {inst_type!r}",
             field=field,
             value=inst_type,
             remedy=f"choose one of: {', '.join((ALL, *InstanceType))}",
@@ -245,14 +245,14 @@ def _check_single(source: Sequence[str], target: Sequence[str]) -> None:
     for field, zones in (("source_az", source), ("target_az", target)):
         if len(zones) != 1:
             raise UsageError(
-                f"{AZ_MIGRATE} goes from one zone to one other",
+                f"{AZ_MIGRATE} requires exactly one source zone and one target zone",
                 field=field,
                 value=",".join(zones),
-                remedy=f"name one zone, or use {MULTI_AZ_CHANGE}",
+                remedy=f"specify one zone, or use {MULTI_AZ_CHANGE}",
             )
     if source == target:
         raise UsageError(
-            "source and target are the same zone", field="target_az", value=target[0], remedy="choose another zone"
+            "source and target are the same zone", field="target_az", value=target[0], remedy="choose a different zone"
         )
 
 
@@ -274,9 +274,7 @@ def _source_remedy(zones: frozenset[str]) -> str:
     if named := sorted(zones - {""}):
         return f"choose from {', '.join(named)}"
     if zones:
-        return (
-            f"Shardlift knows no zones of these nodes: name their attribute in {AWARE_OF}, and adopt the cluster again"
-        )
+        return f"the zones of these nodes are unknown: add their attribute to {AWARE_OF}, and adopt the cluster again"
     return "the cluster has no such nodes"
 
 
@@ -294,6 +292,6 @@ def _zones(text: str, field: str) -> tuple[str, ...]:
             f"{text!r} is not a list of zones",
             field=field,
             value=text,
-            remedy="a zone's name has 1 to 64 letters, digits, - . or _; several are joined by commas",
+            remedy="a zone name must be 1 to 64 letters, digits, - . or _; separate several with commas",
         )
     return zones

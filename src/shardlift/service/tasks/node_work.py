@@ -84,14 +84,14 @@ class NodeWork:
         if not policy.reboot or policy.operated:
             return
         nodes = [node for node in cluster.nodes if node.name in (intent.chosen or ())]
-        shared = "Shardlift itself and all nodes of this cluster run on this machine"
+        shared = "Shardlift and all nodes of this cluster run on this machine"
         shared = "all containers share one host" if kind_of(cluster.driver).compose else shared
         if problem := await hosts.reboot_problem(nodes) if isinstance(hosts, Machines) else shared:
             raise UsageError(
-                f"Shardlift cannot reboot the hosts of {cluster.name} one by one: {problem}",
+                f"Shardlift cannot reboot the hosts of {cluster.name} one at a time: {problem}",
                 field="reboot",
                 value=cluster.name,
-                remedy="leave out --reboot, or reboot these hosts yourself",
+                remedy="omit --reboot, or reboot these hosts manually",
             )
 
     async def _check_zones(self, cluster: Cluster, request: MigrateRequest) -> tuple[Finding, ...]:

@@ -22,7 +22,9 @@ def policy_of(canary: bool, gates: Mapping[str, object], windows: Sequence[str])
     read = tuple(window for text in windows[: _WINDOWS_MAX + 1] for window in _windows(text))
     if len(read) > _WINDOWS_MAX:
         count = max(len(read), len(windows))
-        raise UsageError(f"at most {_WINDOWS_MAX} windows", field="window", value=count, remedy="join some of them")
+        raise UsageError(
+            f"specify at most {_WINDOWS_MAX} windows", field="window", value=count, remedy="merge some of them"
+        )
     return Policy(canary=canary, gates=_gates(gates) if gates else None, windows=read)
 
 
@@ -39,7 +41,7 @@ def _windows(text: str) -> tuple[Window, ...]:
         return Window.all_of(text)
     except WrongValueError as error:
         raise UsageError(
-            f"this is not a maintenance window: {error.problem}", field="window", value=text, remedy=error.remedy
+            f"invalid maintenance window: {error.problem}", field="window", value=text, remedy=error.remedy
         ) from None
 
 
@@ -49,9 +51,11 @@ def _gates(typed: Mapping[str, object]) -> Gates:
         name = gate_name(word)
         if name not in GATE_NAMES:
             remedy = f"{did_you_mean(name, GATE_NAMES)}choose from: {', '.join(GATE_NAMES)}"
-            raise UsageError(f"no gate {name!r}", field="gate", value=name, remedy=remedy)
+            raise UsageError(f"unknown gate {name!r}", field="gate", value=name, remedy=remedy)
         if name in named:
-            raise UsageError(f"the gate {name} is given twice", field="gate", value=word, remedy="give each name once")
+            raise UsageError(
+                f"the gate {name} is specified twice", field="gate", value=word, remedy="specify each gate once"
+            )
         named[name] = value
     numbers = {name: _number(name, value) for name, value in named.items() if name != "on_breach"}
     if not numbers.keys() & {*LIMITS}:
@@ -78,7 +82,7 @@ def _number(name: str, value: object) -> float:
         raise wrong_value(error, name, value) from None
     if limit < 0 or (name == "rejections" and limit != math.floor(limit)):
         wanted = "a whole number" if name == "rejections" else "a number"
-        raise UsageError(f"{name} cannot be {value}", field=name, value=value, remedy=f"give {wanted}, 0 or more")
+        raise UsageError(f"{name} cannot be {value}", field=name, value=value, remedy=f"specify {wanted}, 0 or greater")
     return limit
 
 
@@ -87,7 +91,7 @@ def _on_breach(value: object) -> OnBreach:
         return OnBreach(str(value))
     except ValueError:
         raise UsageError(
-            "there is no such reaction to a closed gate",
+            "unknown action for a closed gate",
             field="on_breach",
             value=value,
             remedy=f"choose one of: {', '.join(OnBreach)}",

@@ -56,7 +56,7 @@ class IndexRebuilder:
             raise RefusedError(
                 f"cluster {cluster.name} has no index to rebuild for {image.reference}",
                 plan.findings,
-                remedy="; ".join(dict.fromkeys(one.remedy for one in plan.findings)) or "begin the upgrade",
+                remedy="; ".join(dict.fromkeys(one.remedy for one in plan.findings)) or "start the upgrade",
             )
         for job in await self._jobs.active(JobKind.REINDEX, cluster.id):
             if not {one.index for one in plan.rebuilds} <= {one.index for one in job.rebuilds}:
@@ -74,7 +74,7 @@ class IndexRebuilder:
             request=UpgradeRequest(cluster.id, image_id),
             created_at=self._clock.now(),
             rebuilds=rebuilds,
-            progress={"stage": f"waiting until nothing else works on {cluster.name}"},
+            progress={"stage": f"waiting for other work on {cluster.name} to finish"},
             act={} if act is None else asdict(act),
         )
         await self._jobs.add(job)
@@ -111,7 +111,7 @@ class IndexRebuilder:
             # A login that may not read mappings cannot have begun to rebuild an index.
             return isinstance(error, EngineError) and error.status == HTTPStatus.FORBIDDEN
         except Exception:  # noqa: BLE001  (one cluster must not hold up the others)
-            _log.exception("rebuilt indices not looked for", cluster=cluster_id)
+            _log.exception("could not check for rebuilt indices", cluster=cluster_id)
         return True
 
 

@@ -44,18 +44,20 @@ class Rejection:
             now = await self._store.task(task.id)
             if not _is_rejected(now):
                 _waiting_canary(now)
-                raise _refused(canary, "its task has changed meanwhile", "look at the task, and ask again")
+                raise _refused(
+                    canary, "its task has changed since the request", "check the task status, then try again"
+                )
 
     def _old_image(self, cluster: Cluster, task: Task, canary: NodePlan) -> Image:
         """Return what the canary ran before. The database has it until the task has finished the node."""
         if done := [node.name for node in cluster.nodes if node.image_id == task.image_id]:
-            raise _refused(canary, f"the new version also runs on {some(done)}, and such a node cannot return", GO_ON)
+            raise _refused(canary, f"the new version is also running on {some(done)}, which cannot be reverted", GO_ON)
         try:
             old = self._backend.target(cluster, cluster.node(canary.name).image_id)
         except NotFoundError as error:
             raise _refused(canary, f"its old image is unknown: {error.message}", error.remedy) from None
         if str(old.version) != canary.from_version:
-            raise _refused(canary, f"it ran {canary.from_version} already before this upgrade", GO_ON)
+            raise _refused(canary, f"it was already running {canary.from_version} before this upgrade", GO_ON)
         return old
 
     async def _require_possible(self, cluster: Cluster, task: Task, canary: NodePlan, old: Image) -> None:
@@ -79,18 +81,21 @@ def _waiting_canary(task: Task) -> NodePlan:
     """Return the canary if it waits for an answer. Raises RefusedError."""
     canary = task.plan.canary
     if canary is None or task.kind is not TaskKind.UPGRADING:
-        lacks = "canary to reject" if canary is None else "old version to return to, because it is no upgrade"
+        lacks = "canary to reject" if canary is None else "old version to revert to, because it is not an upgrade"
         raise RefusedError(
             f"task {task.id} has no {lacks}",
-            remedy=f"`{command('shardlift task abort {}', task.id)}` ends a task, and leaves its nodes as they are",
+            remedy=f"run `{command('shardlift task abort {}', task.id)}` to end the task and leave its nodes as they "
+            "are",
         )
     if task.approved:
-        raise _refused(canary, "it has been approved", "finish the upgrade, or restore a snapshot into a new cluster")
+        raise _refused(
+            canary, "it has already been approved", "finish the upgrade, or restore a snapshot into a new cluster"
+        )
     in_progress(task, "rejected")
     rejoins = task.steps_of(canary.name)[SubStep.CLUSTER_REJOIN].status is StepStatus.RUNNING
     if not rejoins or task.waits is None or task.waits.kind not in {WaitKind.APPROVAL, WaitKind.PAUSE}:
         watch = command("shardlift task watch {}", task.id)
-        raise _refused(canary, "it does not wait for an answer yet", f"`{watch}` shows when it does")
+        raise _refused(canary, "it is not waiting for approval yet", f"run `{watch}` to see when it is")
     return canary
 
 

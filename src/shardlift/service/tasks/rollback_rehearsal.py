@@ -39,7 +39,7 @@ async def rehearse_rollback(keeper: Keeper, cluster: Cluster, kept: Kept, timeou
     if failed := {name: result.cause for name, result in results if result.starts is False}:
         skip = command("shardlift task rollback {} --no-rehearse", cluster.name)
         raise RefusedError(
-            f"cluster {cluster.name} cannot roll back: {kept.release} failed its rehearsal on {_describe(failed)}",
+            f"cluster {cluster.name} cannot be rolled back: {kept.release} failed its rehearsal on {_describe(failed)}",
             remedy=f"no node was stopped; fix the cause and try again, or skip the rehearsal with `{skip}`",
         )
     unknown = {name: result.cause for name, result in results if result.starts is None}

@@ -74,17 +74,17 @@ class UpgradePaths:
         target = self._backend.target(cluster, request.image)
         if target.id == cluster.image_id:
             raise RefusedError(
-                f"no upgrade path leads to {target.reference}: cluster {cluster.name} runs this image already",
-                remedy="choose another image (`shardlift image list`)",
+                f"there is no upgrade path to {target.reference}: cluster {cluster.name} already runs this image",
+                remedy="choose a different image (`shardlift image list`)",
             )
         stops = [self._backend.target(cluster, ref) for ref in via]
         found = find_upgrade_path((cluster.engine, cluster.version), target, self._backend.images(), stops)
         if not found:
             through = f" through {', '.join(via)}" if via else ""
             raise RefusedError(
-                f"no upgrade path leads from {cluster.engine} {cluster.version} to {target.reference}{through}",
-                remedy="`shardlift docs paths#allowed-hops` has the hops that engines allow;"
-                " `shardlift image add` brings a release that the catalogue lacks",
+                f"there is no upgrade path from {cluster.engine} {cluster.version} to {target.reference}{through}",
+                remedy="`shardlift docs paths#allowed-hops` lists the supported hops; `shardlift image add` adds a "
+                "release that is not in the catalog",
             )
         return found
 
@@ -148,7 +148,7 @@ class UpgradePaths:
         if report.blocking:
             hops = len(report.hops)
             raise RefusedError(
-                f"cluster {cluster.name} cannot begin the {hops} hops to {report.hops[-1].hop.image.reference} now",
+                f"cluster {cluster.name} cannot start the {hops} hops to {report.hops[-1].hop.image.reference} now",
                 report.blocking,
                 remedy="; ".join(dict.fromkeys(finding.remedy for finding in report.blocking)),
             )
@@ -213,7 +213,7 @@ class UpgradePaths:
         error = await self._snapshots.obstacle(cluster)
         if error is None:
             return ()
-        reason, remedy = "the snapshot before the upgrade cannot begin", error.remedy or "repair the repository"
+        reason, remedy = "the pre-upgrade snapshot cannot start", error.remedy or "repair the repository"
         return (blocks(cluster.name, reason=reason, evidence=error.message, remedy=remedy, rule="snapshot_possible"),)
 
     def _new(self, cluster: Cluster, request: UpgradeRequest, images: Sequence[Image]) -> Job:
@@ -248,7 +248,7 @@ class UpgradePaths:
                 f"cluster {cluster.name} has no upgrade path",
                 field="cluster",
                 value=cluster.id,
-                remedy="`shardlift upgrade CLUSTER --to IMAGE` offers one where a single upgrade does not lead there",
+                remedy="`shardlift upgrade CLUSTER --to IMAGE` offers one when the target needs more than one upgrade",
             )
         return upgrade_paths[0].as_path()
 
@@ -283,7 +283,7 @@ class UpgradePaths:
         if upgrade_path.status is not UpgradePathStatus.RUNNING:
             raise RefusedError(
                 f"the upgrade path of cluster {cluster.name} has ended: {upgrade_path.status}",
-                remedy="`shardlift upgrade CLUSTER --to IMAGE` begins another",
+                remedy="run `shardlift upgrade CLUSTER --to IMAGE` to start a new one",
             )
         return upgrade_path
 
@@ -293,12 +293,12 @@ def require_group(clusters: Sequence[Cluster]) -> None:
     seen: set[str] = set()
     for one in clusters:
         if one.id in seen:
-            raise UsageError(f"cluster {one.name} is named twice", field="clusters", remedy="name each cluster once")
+            raise UsageError(f"cluster {one.name} is listed twice", field="clusters", remedy="list each cluster once")
         if one.project_id != clusters[0].project_id:
             raise UsageError(
                 f"the clusters {clusters[0].name} and {one.name} are in different projects",
                 field="clusters",
-                remedy="upgrade the clusters of each project as a group of their own",
+                remedy="upgrade each project's clusters as a separate group",
             )
         seen.add(one.id)
 

@@ -57,16 +57,16 @@ def require_type(cluster: Cluster, image: Image, upgrade_type: str, images: Sequ
             f"{upgrade_type}",
             field="upgrade_type",
             value=upgrade_type,
-            remedy=f"send {actual}, or choose an image that the list for {upgrade_type} shows",
+            remedy=f"specify {actual}, or choose an image from the list for {upgrade_type}",
         )
     if upgrade_type == "same" and not _is_newer(image, cluster, images):
         raise UsageError(
             f"the image {image.display_name} is not newer than the one that cluster {cluster.name} runs",
             field="target_image_id",
             value=image.id,
-            remedy="choose an image that the list for same shows, or run "
-            f"`{command('shardlift upgrade {} --to {}', cluster.name, image.display_name)}`, which accepts older "
-            "images of the same version",
+            remedy="choose an image from the list for same, or run "
+            f"`{command('shardlift upgrade {} --to {}', cluster.name, image.display_name)}`, which accepts "
+            "older images of the same version",
         )
 
 
@@ -87,23 +87,23 @@ def require_hands(cluster: Cluster, hosts: Hosts, policy: Policy, strategy: Stra
     """Raise UsageError unless the request says who works on the hosts, if Shardlift cannot."""
     if not isinstance(hosts, Driver) and not policy.operated:
         raise UnreachedError(
-            f"Shardlift cannot reach the hosts of {cluster.name}",
+            f"Shardlift has no access to the hosts of {cluster.name}",
             field="cluster",
             value=cluster.name,
-            remedy="add --by-hand to run the commands there yourself, or --host-command with your program; or let "
-            f"Shardlift work there: `{command('shardlift cluster adopt {} URL --ssh USER@', cluster.name)}`",
+            remedy="add --by-hand to run the commands yourself, or --host-command to use your own script; or give "
+            f"Shardlift access with `{command('shardlift cluster adopt {} URL --ssh USER@', cluster.name)}`",
         )
     if not isinstance(hosts, Provisioner) and strategy is Strategy.SURGE:
         raise UsageError(
-            f"Shardlift cannot add nodes to {cluster.name}, because it has only adopted this cluster",
+            f"Shardlift cannot add nodes to {cluster.name}, because it is an adopted cluster",
             field="strategy",
             value=str(Strategy.SURGE),
-            remedy="choose another strategy",
+            remedy="choose a different strategy",
         )
     if isinstance(hosts, Provisioner) and (policy.host_command or (policy.by_hand and not hosts.by_hand)):
         raise UsageError(
-            f"Shardlift itself works on the hosts of {cluster.name}",
+            f"Shardlift manages the hosts of {cluster.name} itself",
             field="cluster",
             value=cluster.name,
-            remedy="leave out --by-hand and --host-command; they are for adopted clusters",
+            remedy="omit --by-hand and --host-command, which are only for adopted clusters",
         )

@@ -84,7 +84,7 @@ class WayBack:
             await on_each(cluster.nodes, lambda node: keeper.verify_kept(node, key=kept.task_id))
         except DriverError as error:
             raise RefusedError(
-                f"cluster {cluster.name} cannot roll back: {error.message}", remedy=error.remedy
+                f"cluster {cluster.name} cannot be rolled back: {error.message}", remedy=error.remedy
             ) from None
         warnings: tuple[str, ...] = ()
         if deadline_s is not None:
@@ -103,9 +103,9 @@ class WayBack:
         if problem := await self._needs_files(cluster):
             rollback = command("shardlift task rollback {}", cluster.name)
             raise RefusedError(
-                f"cluster {cluster.name} may still need its kept files: {problem}",
-                remedy=f"repair the cluster, then try again; or return to {kept.release} with `{rollback}`; "
-                "if a host is lost for good, see `shardlift docs way-back`",
+                f"cluster {cluster.name} may still need its rollback data: {problem}",
+                remedy=f"repair the cluster, then try again; or roll back to {kept.release} with `{rollback}`; if a "
+                "host is permanently lost, see `shardlift docs recovery`",
             )
 
         async def attempt() -> tuple[str, ...]:
@@ -133,7 +133,7 @@ class WayBack:
             async with self._backend.engine(cluster) as engine:
                 health, members = await engine.health(), await engine.nodes()
         except EngineError as error:
-            return f"it does not answer ({error.message})"
+            return f"it is not responding ({error.message})"
         if len(releases := sorted({f"{member.engine}:{member.version}" for member in members})) > 1:
             return f"its nodes run {some(releases)}"
         if health.status is Health.RED:
@@ -153,8 +153,8 @@ class WayBack:
         order = [one.id for one in tasks]
         if cluster.kept.task_id in order and task.id not in order[: order.index(cluster.kept.task_id) + 1]:
             raise RefusedError(
-                f"the kept files of cluster {cluster.name} belong to a later upgrade than task {task.id}",
-                remedy=f"if you mean that one, name the cluster or the task {cluster.kept.task_id}",
+                f"the rollback data of cluster {cluster.name} belongs to a later upgrade than task {task.id}",
+                remedy=f"to use that upgrade, specify the cluster or the task {cluster.kept.task_id}",
             )
         require_free(cluster)
         return cluster, cluster.kept
@@ -167,17 +167,17 @@ def _has_changed(task: Task) -> bool:
 
 def _nothing_kept(cluster: Cluster, last: Task | None) -> RefusedError:
     """`last`: the newest task that has given its nodes another image."""
-    remedy = "a snapshot from before the upgrade leads back, into a new cluster: see `shardlift docs way-back`"
+    remedy = "restore a snapshot from before the upgrade into a new cluster: see `shardlift docs recovery`"
     if last is None:
-        why, remedy = "Shardlift has not upgraded it", "an upgrade with --downtime keeps them"
+        why, remedy = "Shardlift has not upgraded it", "only an upgrade with --downtime saves rollback data"
     elif last.kind is TaskKind.ROLLING_BACK and last.status is TaskStatus.SUCCESS:
-        why, remedy = "it has rolled back already, and that has freed them", "there is nothing left to do"
+        why, remedy = "it has already been rolled back", "no action is needed"
     elif not last.plan.downtime:
-        why = "a rolling upgrade keeps none"
+        why = "a rolling upgrade saves none"
     elif last.kind is TaskKind.UPGRADING and last.plan.keeps is None:
-        why = "its upgrade could keep none, and relies on a snapshot"
+        why = "its upgrade could not save any, and relies on a snapshot"
     elif last.kind is TaskKind.UPGRADING and not _has_changed(last):
-        why, remedy = "its upgrade has changed no node", "there is nothing to undo"
+        why, remedy = "its upgrade did not change any node", "there is nothing to undo"
     else:
-        why = "`shardlift task finalize` has freed them"
-    return RefusedError(f"cluster {cluster.name} has no kept files: {why}", remedy=remedy)
+        why = "`shardlift task finalize` deleted it"
+    return RefusedError(f"cluster {cluster.name} has no rollback data: {why}", remedy=remedy)

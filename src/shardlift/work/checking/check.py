@@ -43,7 +43,7 @@ def require_checkable(cluster: Cluster) -> None:
     try:
         require_free(cluster)
     except BusyError as error:
-        reason = "Shardlift works on the cluster, and checks it only afterwards"
+        reason = "the cluster cannot be checked while Shardlift is working on it"
         error.findings = (
             Finding(CLUSTER_FREE, Severity.BLOCK, cluster.name, reason, error.message, error.remedy or ""),
         )
@@ -151,7 +151,7 @@ async def _seen(engine: Engine, cluster: Cluster, clock: Clock, *, readiness: bo
         return await observe(engine, clock, readiness=readiness, abandoned=cluster.abandoned)
     except EngineError as error:
         raise RefusedError(
-            f"cluster {cluster.name} does not answer: {error.message}", remedy="start its nodes, then try again"
+            f"cluster {cluster.name} is not responding: {error.message}", remedy="start its nodes, then try again"
         ) from error
 
 

@@ -22,14 +22,14 @@ async def surveyed(hosts: Hosts, cluster: Cluster, seen: Observation, intent: In
 
     async def survey(name: str) -> NewHost | DriverError:
         try:
-            with doing(name, f"looks at {intent.hosts[name]}"):
+            with doing(name, f"inspecting {intent.hosts[name]}"):
                 host = await hosts.survey(cluster.node(name), intent.hosts[name])
         except DriverError as error:
             return error
         if host.model and name in seen.members:
             return DriverError(
-                f"{name} is in the cluster, but Shardlift cannot work on its host",
-                remedy=f"`{command('shardlift cluster inspect {}', cluster.name)}` says why",
+                f"{name} is in the cluster, but Shardlift cannot access its host",
+                remedy=f"run `{command('shardlift cluster inspect {}', cluster.name)}` to see why",
             )
         return replace(host, zone_attribute=zone_attribute(seen.settings, seen.nodes, cluster.nodes))
 

@@ -35,6 +35,7 @@ class CheckReport:
     `read_first`: the vendor's page about breaking changes, None without a new major version.
     `rules_held`: the rules that had something to judge, and found nothing. `elected_master`: its name.
     `downtime`: all nodes would stop together. `way_back`: what undoes an upgrade first.
+    `with_downtime`: the same check as a full-cluster restart, if the cluster is too small for a rolling upgrade.
     """
 
     cluster_id: str
@@ -50,6 +51,7 @@ class CheckReport:
     elected_master: str | None = None
     downtime: bool = False
     way_back: WayBack = WayBack.SNAPSHOT
+    with_downtime: CheckReport | None = None
 
     @classmethod
     def of(

@@ -45,11 +45,11 @@ class Asking:
 
     async def make_queries(self, index: str) -> None:
         """Add those for an index in the sandbox, whose mappings can be older than those of the cluster."""
-        self.bench.say("making queries from the mappings")
+        self.bench.say("generating queries from the mappings")
         if not fine(reply := await self.bench.do("GET", path(index, "?flat_settings=true"))):
             raise DriverError(
-                f"the sandbox does not give the mappings of {index}: {refusal(reply, {index})}",
-                remedy="leave this index out with --indices",
+                f"the sandbox did not return the mappings of {index}: {refusal(reply, {index})}",
+                remedy="exclude this index with --indices",
             )
         copy = Described(index, reply.body[index]["settings"], reply.body[index]["mappings"])
         hits = await self._documents(index, copy.mappings)
@@ -76,15 +76,15 @@ class Asking:
     async def ask_old(self, release: str) -> None:
         """Ask twice, which shows the noise."""
         self._end_s = self.bench.clock.elapsed_s() + _ASKING_S
-        await self._round([one for one in self.cases if not one.query.creates_index], f"asking {release}", old=True)
+        await self._round([one for one in self.cases if not one.query.creates_index], f"querying {release}", old=True)
         searches = (one for one in self.cases if "_search" in one.query.endpoint and not one.query.writes)
         large = [one for one in searches if any(run.too_large for run in one.old.runs)]
         for one in large:
             one.query, one.old = without_documents(one.query), Answers()
-        await self._round(large, f"asking {release}", old=True)
+        await self._round(large, f"querying {release}", old=True)
         scores = ((one.query, [hit.score or 0 for run in one.old.runs for hit in run.hits]) for one in self.cases)
         limited = [Case(query) for query in (with_min_score(*pair) for pair in scores) if query]
-        await self._round(limited, f"asking {release}", old=True)
+        await self._round(limited, f"querying {release}", old=True)
         self.cases += limited
         if any(one.query.simulates for one in self.cases):
             await self.bench.clock.sleep(1)  # so that a timestamp in whole seconds shows as noise
@@ -99,15 +99,15 @@ class Asking:
         self._end_s, lost = self.bench.clock.elapsed_s() + _ASKING_S, set(without)
         cases = [one for one in self.cases if comparable(one.old) and lost.isdisjoint(one.query.indices)]
         reads = [one for one in cases if not (one.query.writes or one.query.creates_index)]
-        await self._round(reads, f"asking {release}", old=False)
+        await self._round(reads, f"querying {release}", old=False)
         await self._again(reads, release, old=False)
         times = [(one.new.least_ms, one.old.least_ms) for one in reads]
         factors = [(new + 1) / (old + 1) for new, old in times if new is not None and old is not None]
         usual = statistics.median(factors or [1])
         for _ in range(_RUNS_IF_SLOW):
             slow = [one for one in reads if one.new.least_ms is not None and slower(one.old, one.new, usual)]
-            await self._round(slow, f"timing slow queries of {release}", old=False)
-        await self._round([one for one in cases if one.query.writes], "writing stored documents again", old=False)
+            await self._round(slow, f"timing slow queries on {release}", old=False)
+        await self._round([one for one in cases if one.query.writes], "reindexing stored documents", old=False)
         await self._create_indices(cases, old=False)
         await asyncio.to_thread(_judge, cases, usual)
 
@@ -122,9 +122,9 @@ class Asking:
 
     async def _again(self, cases: Sequence[Case], release: str, *, old: bool) -> None:
         reads = [one for one in cases if not one.query.writes]
-        await self._round(reads, f"asking {release} again", old=old)
+        await self._round(reads, f"querying {release} again", old=old)
         pairs = [(one, query) for one in reads if (query := of_matches(one.query, one.old.runs[0]))]
-        answers = await self._answers([query for _, query in pairs], f"counting the matches of {release}", old=old)
+        answers = await self._answers([query for _, query in pairs], f"counting matches on {release}", old=old)
         for (one, _), answer in zip(pairs, answers, strict=False):
             (one.old if old else one.new).matches = matches_in(answer)
 

@@ -34,9 +34,7 @@ def refusal(reply: Reply, names: Collection[str] = (), request: Request | None =
     if reply.too_large:
         return TOO_LARGE
     said = reason_of(reply.body.get("error")) if isinstance(reply.body, dict) else ""
-    return (
-        masked(said, Query(Origin.MADE, (), {"sent": request and request.body}), names) or "it has not answered in time"
-    )
+    return masked(said, Query(Origin.MADE, (), {"sent": request and request.body}), names) or "it timed out"
 
 
 @dataclass(slots=True)
@@ -61,8 +59,8 @@ class Bench:
         replies = await self.sandbox.ask(requests, each_s=each_s)
         if not replies[-1].status and not (await self.sandbox.ask([_ALIVE], each_s=QUERY_S))[0].status:
             raise DriverError(
-                f"the engine in the sandbox has ended or hangs, at: {self.progress.get('stage')}",
-                remedy="it may lack memory: choose a larger host with --on, or fewer indices with --indices",
+                f"the engine in the sandbox exited or stopped responding at this stage: {self.progress.get('stage')}",
+                remedy="it may be out of memory: choose a larger host with --on, or fewer indices with --indices",
             )
         return replies
 
@@ -84,4 +82,4 @@ class Bench:
             idle = 0 if any(health.get(name, 1) for name in _BUSY) else idle + 1
             if health.get("status") in {"yellow", "green"} or idle == _IDLE_LOOKS:
                 return
-        raise DriverError(f"the sandbox has not opened its indices within {WORK_S} s", remedy="choose fewer indices")
+        raise DriverError(f"the sandbox did not open its indices within {WORK_S} s", remedy="choose fewer indices")

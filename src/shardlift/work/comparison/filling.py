@@ -24,7 +24,10 @@ _PLAIN_INDICES = "/_index_template/shardlift-copies"
 
 
 def may_not_read(engine: str) -> str:
-    return f"the login may not read it; `{command('shardlift cluster role {} --compare', engine)}` prints the role"
+    return (
+        f"the account cannot read it; `{command('shardlift cluster role {} --compare', engine)}` prints the required "
+        "role"
+    )
 
 
 @dataclass(slots=True)
@@ -48,7 +51,9 @@ class Filling:
         await self.bench.do("PUT", _PLAIN_INDICES, {"index_patterns": choice.indices, "priority": 2**31 - 2})
         for name in choice.indices:
             if name not in described or self.bench.clock.elapsed_s() > end_s:
-                self.left_out[name] = "the time for the copies is over" if name in described else "it was deleted"
+                self.left_out[name] = (
+                    "the time limit for copying indices was reached" if name in described else "it was deleted"
+                )
                 continue
             snapshot = await self._restored(name) if name in choice.whole else ""
             if why := "" if snapshot else await self._sample(described[name]):
@@ -84,7 +89,7 @@ class Filling:
         if shards and shards["successful"] == shards["total"] > 0:
             return backup.snapshot
         why = f"{shards['failed']} of {shards['total']} shards failed" if shards else refusal(reply, {index})
-        self.notes.append(f"The snapshot {backup.snapshot} did not restore {index} in the sandbox: {why}")
+        self.notes.append(f"The snapshot {backup.snapshot} could not restore {index} in the sandbox: {why}")
         await self.bench.do("DELETE", path(index))
         return ""
 
@@ -92,11 +97,11 @@ class Filling:
         """Register the repository in the sandbox. Without a network, only one in a folder can work."""
         if repository not in self._registered:
             found, address = self.repositories.get(repository, {}), f"/_snapshot/{quote(repository, safe='')}"
-            why = f"it has the type {found.get('type')}, and the sandbox has no network"
+            why = f"its type is {found.get('type')}, and the sandbox has no network"
             if found.get("type") == "fs":
                 body = {"type": "fs", "settings": {**found["settings"], "readonly": True}}
                 reply = await self.bench.do("PUT", f"{address}?verify=false", body)
-                why = "" if fine(reply) else "this host does not have its folder in path.repo"
+                why = "" if fine(reply) else "its directory is not in path.repo on this host"
             self._registered[repository] = not why
             self.notes += [f"The sandbox cannot read the repository {repository}: {why}"] * bool(why)
         return self._registered[repository]
@@ -104,7 +109,7 @@ class Filling:
     async def _sample(self, index: Described) -> str:
         """Copy the first documents of the index. Return why that is not possible, empty if it has worked."""
         if index.mappings.get("_source", {}).get("enabled") is False:
-            return "a sample needs _source"
+            return "sampling requires _source"
         names = {index.name, *names_of(index.mappings)}
         if not fine(reply := await self.bench.do("PUT", path(index.name), sample_index(index))):
             return f"the sandbox cannot create it: {refusal(reply, names)}"
@@ -121,10 +126,10 @@ class Filling:
         except EngineError as error:
             forbidden = error.status == HTTPStatus.FORBIDDEN
             return (
-                may_not_read(self.engine) if forbidden else f"the cluster did not give its documents: {error.message}"
+                may_not_read(self.engine) if forbidden else f"the cluster did not return its documents: {error.message}"
             )
         if refused and refused < documents:
-            self.notes.append(f"The sandbox has refused {refused:,} of {documents:,} documents of {index.name}")
+            self.notes.append(f"The sandbox rejected {refused:,} of {documents:,} documents from {index.name}")
         return "the sandbox rejected its stored documents" if refused == documents > 0 else ""
 
     async def _write(self, index: str, lines: str, count: int) -> int:

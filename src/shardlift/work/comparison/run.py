@@ -84,7 +84,10 @@ class Run:
             reasons = "; ".join(
                 f"{some(x.names, x.count)}: {x.reason}" for x in choice.omitted(filling.left_out.items())
             )
-            raise RefusedError(f"the sandbox has got no index: {reasons}", remedy="remove the cause, and compare again")
+            raise RefusedError(
+                f"no index could be copied to the sandbox: {reasons}",
+                remedy="fix the cause, and run the comparison again",
+            )
         asking = await self._prepare_requests(catalogue, copied, caught)
         await asking.ask_old(release_name(order.source))
         found, accounts = await self._ask_new(asking, copied), self._accounts
@@ -152,9 +155,14 @@ class Run:
     async def _choose(self, seen: Observation) -> tuple[choice.Catalogue, choice.Choice]:
         room = await self.bench.sandbox.room()
         if room.installed != self.order.source:
-            raise RefusedError(f"{self.order.node} has {room.installed} by now", remedy="compare again")
+            raise RefusedError(
+                f"{self.order.node} now has {room.installed} installed", remedy="run the comparison again"
+            )
         if lack := choice.lack_of(room, seen.settings):
-            raise RefusedError(f"the host of {self.order.node} has no room any more: {lack}", remedy="compare again")
+            raise RefusedError(
+                f"the host of {self.order.node} no longer has enough resources: {lack}",
+                remedy="run the comparison again",
+            )
         self._heap_mib, self._free_mib = choice.heap_mib(room), choice.kept_free(room, seen.settings) // choice.MIB
         catalogue = choice.Catalogue()
         usable = [one.name for one in seen.indices if not choice.unusable(one, self.order.patterns)]
@@ -167,12 +175,12 @@ class Run:
         )
 
     async def _start_old(self, seen: Observation) -> None:
-        self.bench.say(f"bringing {release_name(self.order.target)} to the host of {self.order.node}")
+        self.bench.say(f"downloading {release_name(self.order.target)} to the host of {self.order.node}")
         await self.bench.sandbox.bring(self.target)
         if (cause := await self._start(self.order.source, keeps_data=False)) is not None:
             raise DriverError(
                 f"not compared: the current version did not start in the sandbox: {cause}",
-                remedy="choose another host with --on; if that does not help, please report these words",
+                remedy="choose a different host with --on; if that does not help, please report this message",
             )
         for key, value in {**seen.settings.persistent, **seen.settings.transient}.items():
             if decides_answers(key):
@@ -206,7 +214,7 @@ class Run:
                         alike[json.dumps(one.body)] = one
             count = sum(map(len, caught.values()))
             if starting.done() and listen_s:
-                self.bench.say("listening to the searches of the cluster", done_queries=count)
+                self.bench.say("capturing the cluster's searches", done_queries=count)
             await clock.sleep(_POLL_S + _REST * (clock.elapsed_s() - begun_s))
         return [one for alike in caught.values() for one in alike.values()]
 

@@ -67,7 +67,7 @@ async def _outcome(ctx: JobContext, job: Job, bench: Bench) -> tuple[Outcome, tu
     values = ctx.private.of_job.get(job.id, Values())
     if order.file_digest and not values.queries:
         raise ShardliftError(
-            "the queries of the file were only in the memory of a process that has ended", remedy="compare again"
+            "the query file was only held in memory by a process that has exited", remedy="run the comparison again"
         )
     target = backend.target(ctx.cluster, order.target)
     async with backend.engine(ctx.cluster) as engine:
@@ -81,9 +81,7 @@ async def _outcome(ctx: JobContext, job: Job, bench: Bench) -> tuple[Outcome, tu
         except Exception as error:  # noqa: BLE001  (its text can have values, which no log and no job may get)
             frames = traceback.extract_tb(error.__traceback__)[-3:]
             places = ", ".join(f"{Path(one.filename).name}:{one.lineno}" for one in frames)
-            raise ShardliftError(
-                f"an unexpected {type(error).__name__} at {places}", remedy="please report it"
-            ) from None
+            raise ShardliftError(f"unexpected {type(error).__name__} at {places}", remedy="please report it") from None
 
 
 async def _keep_alive(bench: Bench) -> None:
@@ -106,12 +104,12 @@ async def _remove(ctx: JobContext, job: Job) -> None:
     try:
         await _sandbox(ctx, job).remove(tidy=not any(task.may_go_on for task in newest))
     except (DriverError, NotFoundError) as error:
-        _log.warning("the sandbox stays until its deadline", cluster=ctx.cluster.name, error=error.message)
+        _log.warning("the sandbox remains until its timeout", cluster=ctx.cluster.name, error=error.message)
 
 
 def _sandbox(ctx: JobContext, job: Job) -> Sandbox:
     assert job.comparison is not None, "each job of this kind has one"
     node = next((one for one in ctx.cluster.nodes if one.name == job.comparison.node), None)
     if node is None:
-        raise NotFoundError(f"cluster {ctx.cluster.name} has no node {job.comparison.node} any more")
+        raise NotFoundError(f"cluster {ctx.cluster.name} no longer has the node {job.comparison.node}")
     return ctx.admission.backend.hosts(ctx.cluster).sandbox(node, key=job.id)

@@ -61,7 +61,7 @@ extract_archive() { # FILE DIRECTORY OPTION ...: everyone can read the result, a
         umask 022 && as_writer "${directory%/*}" mkdir -p -- "$directory" &&
             as_writer "$directory" tar -xf - --no-same-owner -C "$directory" "$@" <"$file" &&
             as_writer "$directory" mkdir -p -- "$directory/plugins"
-    ) || fail "cannot unpack the archive of $package $version to $directory" "check the archive and that disk, then retry"
+    ) || fail "cannot unpack the archive of $package $version to $directory" "check the archive and that disk, then try again"
 }
 
 create_log_directory() { # DIRECTORY of a release: the JVM does not start without it
@@ -99,12 +99,12 @@ archive_preflight() {
     test ! -e "$task/$unit/unpacked" || return 0
     if is_side_by_side; then
         target=${home%/*}/$product-$version
-        test ! -e "$target" || fail "$target exists already" "move it away, then retry"
+        test ! -e "$target" || fail "$target already exists" "move it elsewhere, then try again"
     else
         target=$real/$NEXT
-        is_unused "$target" || find_task_markers 'unpack*' >/dev/null || fail "$target exists already" "move it away, then retry"
+        is_unused "$target" || find_task_markers 'unpack*' >/dev/null || fail "$target already exists" "move it elsewhere, then try again"
         as_engine test ! -e "$real/$PREVIOUS/config" ||
-            fail "$real/$PREVIOUS has a configuration, so it is not from an earlier upgrade" "move it away, then retry"
+            fail "$real/$PREVIOUS contains a configuration, so it is not from an earlier upgrade" "move it elsewhere, then try again"
         require_no_mount "$real/$PREVIOUS"
     fi
     bytes=$(stat -c %s "$(staged_file tar)")
@@ -119,7 +119,7 @@ preflight_archive_restore() {
     was_side_by_side || previous=$previous/$PREVIOUS
     test "$(package_state)" = installed && ! has_programs "$previous" || return 0
     test -e "$task/programs.tar" ||
-        fail "$previous does not have the programs of $product $version any more" "put them back there"
+        fail "$previous no longer contains the programs of $product $version" "restore them to that directory"
     room "${previous%/*}" "$(stat -c %s "$task/programs.tar")" "the programs of $product $version"
 }
 
@@ -127,14 +127,14 @@ delete_release() { # DIRECTORY that no node runs from: delete the programs. Anyt
     local leftover="$1.leftover" patience_s=1800
     as_writer "${1%/*}" test -d "$1" -a ! -L "$1" || return 0
     require_no_mount "$1"
-    case $conf/ in "$1"/*) fail "$1 contains the configuration of $unit" "move the configuration out of it, then retry" ;; esac
+    case $conf/ in "$1"/*) fail "$1 contains the configuration of $unit" "move the configuration out of it, then try again" ;; esac
     as_engine find "$1/logs" -maxdepth 1 -name 'gc.log*' -type f -delete 2>/dev/null
     # shellcheck disable=SC2086 # several names
     as_writer "$1" sh -c 'cd "$1" && shift && rm -rf --one-file-system -- "$@" && { rmdir logs data 2>/dev/null || :; }' \
-        sh "$1" config $PROGRAMS || fail "cannot delete the programs in $1" "check the permissions there, then retry"
+        sh "$1" config $PROGRAMS || fail "cannot delete the programs in $1" "check the permissions there, then try again"
     ! as_writer "${1%/*}" rmdir -- "$1" 2>/dev/null || return 0
     while test -e "$leftover"; do leftover=$leftover.1; done
-    as_writer "${1%/*}" mv -T -- "$1" "$leftover" || fail "cannot rename $1" "move it away, then retry"
+    as_writer "${1%/*}" mv -T -- "$1" "$leftover" || fail "cannot rename $1" "move it elsewhere, then try again"
 }
 
 exchange_programs() { # DIRECTORY FROM TO: it can be repeated after a crash at any point, also in the other direction
@@ -146,13 +146,13 @@ exchange_programs() { # DIRECTORY FROM TO: it can be repeated after a crash at a
             case $entry in config | data | logs) continue ;; esac
             test -e "$3/$entry" || ! test -e "$entry" || mv -T "$entry" "$3/$entry" || exit
             mv -T "$2/$entry" "$entry" || exit
-        done' sh "$@" || fail "cannot replace the programs in $1" "check the permissions and the disk there, then retry"
+        done' sh "$@" || fail "cannot replace the programs in $1" "check the permissions and the disk there, then try again"
     sync -f "$1"
 }
 
 switch_link() { # TARGET
     { root_only "${home%/*}" && ln -sfn -- "$1" "$home.shardlift-new" && mv -T -- "$home.shardlift-new" "$home"; } ||
-        fail "cannot link $home to $1" "make ${home%/*} writable only by root, then retry"
+        fail "cannot link $home to $1" "make ${home%/*} writable only by root, then try again"
 }
 
 unpack_next_release() { # DIRECTORY
@@ -173,7 +173,7 @@ archive_install() {
         if test ! -e "$target"; then
             unpack_next_release "$target.shardlift-new"
             echo "$target" >"$task/$unit/unpacked"
-            mv -T -- "$target.shardlift-new" "$target" || fail "cannot create $target" "check that disk, then retry"
+            mv -T -- "$target.shardlift-new" "$target" || fail "cannot create $target" "check that disk, then try again"
         fi
         switch_link "$target"
         return
@@ -234,7 +234,7 @@ restore_in_place() { # DIRECTORY
         entries=$(cat "$(saved_state)/entries" 2>/dev/null)
         test -z "$entries" || for entry in $PROGRAMS; do # those that only the newer release has
             is_listed "$entry" "$entries" || as_engine test ! -e "$1/$entry" || as_writer "$1" mv -T -- "$1/$entry" "$1/$NEXT/$entry" ||
-                fail "cannot move $1/$entry" "check the permissions there, then retry"
+                fail "cannot move $1/$entry" "check the permissions there, then try again"
         done
         find_task_markers exchanging | xargs rm -f
     fi

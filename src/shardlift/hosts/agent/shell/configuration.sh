@@ -32,7 +32,7 @@ fi'
 locate() { # set folder to that of the file `name`, and allow no link on the way
     case $name in */*) folder=$conf/${name%/*} ;; *) folder=$conf ;; esac
     test "$(readlink -f -- "$folder")" = "$folder" && test -d "$folder" ||
-        fail "$folder is not a folder" "create it, or name another file"
+        fail "$folder is not a directory" "create it, or specify a different file"
 }
 
 rewritten() { # say which files someone else has changed since Shardlift wrote them
@@ -49,7 +49,7 @@ guard_settings() { # against the demo configuration; the file stays as it is unt
         ! as_engine grep -qE "^[\"']?plugins\.security\.[a-z]" "$conf/$name" || return 0
         as_engine readlink -- "$conf/$name" >"$settings.link"
         as_engine cat "$conf/$name" >"$settings.new" && sync "$settings.new" && mv "$settings.new" "$settings" ||
-            fail "the agent cannot save $conf/$name" "let the user $user read the file, and check the disk at $STATE"
+            fail "the agent cannot save $conf/$name" "make the file readable by the user $user, and check the disk at $STATE"
     fi
     { cat "$settings" && printf '\n%s\n' "$DEMO_GUARD"; } >"$settings.guarded"
     write_file "$(sha256sum <"$settings.guarded" | cut -c 1-64)" <"$settings.guarded"

@@ -113,7 +113,7 @@ fill_sandbox() { # yes|no BELOW
     if test -n "$CONFIG"; then
         find "$REHEARSAL/config" -mindepth 1 -delete
         tar -C "$CONFIG" --ignore-failed-read -cf - . 2>/dev/null | tar -C "$REHEARSAL/config" --no-overwrite-dir -xf - ||
-            fail "cannot copy $CONFIG" "let the engine's user read it"
+            fail "cannot copy $CONFIG" "make it readable by the engine's user"
         # The new version may have converted the keystore.
         test -z "$2" || tar -C "$REHEARSAL/config" -xf "$saved" --wildcards './*.keystore' 2>/dev/null
     fi
@@ -161,7 +161,7 @@ main() {
     listens) wait_for_port "$1" ;;
     remove-keystore) find "$REHEARSAL/config" -maxdepth 1 -name '*.keystore' -delete ;;
     ask) send_requests "$1" "$2" ;;
-    *) fail "a node in a container has no verb $verb" "report this error" 2 ;;
+    *) fail "the command $verb is not supported for a node in a container" "report this error" 2 ;;
     esac
 }
 

@@ -24,7 +24,7 @@ require_no_mount() { # PATH that is about to be moved or deleted
     local mount
     mount=$(list_mounts "$1" | head -n 1)
     test -z "$mount" || fail "a file system is mounted at $mount, and Shardlift would have to move or delete $1" \
-        "mount it outside $1, then retry"
+        "mount it outside $1, then try again"
 }
 
 require_no_mount_in_entries() { # DIRECTORY
@@ -43,7 +43,7 @@ move_data_entries() { # DIRECTORY NAME: into this subdirectory, because a data p
     as_engine sh -c 'cd "$1" && aside=$2 && shift 2 && mkdir -p "$aside" || exit
         for entry; do ! test -e "$entry" || mv -T "$entry" "$aside/$entry" || exit; done
         sync . "$aside"' sh "$1" "$2" $DATA_ENTRIES ||
-        fail "cannot move the data in $1 aside" "check the permissions of the user $user there, then retry"
+        fail "cannot move the data in $1 aside" "check the permissions of the user $user there, then try again"
 }
 
 delete_data_entries() { # DIRECTORY
@@ -51,7 +51,7 @@ delete_data_entries() { # DIRECTORY
     require_no_mount_in_entries "$1"
     # shellcheck disable=SC2086 # several names
     as_engine sh -c 'cd "$1" && shift && rm -rf --one-file-system -- "$@"' sh "$1" $DATA_ENTRIES ||
-        fail "cannot delete the data in $1" "check the permissions of the user $user there, then retry"
+        fail "cannot delete the data in $1" "check the permissions of the user $user there, then try again"
 }
 
 # An engine creates a missing repository or log directory at startup, so empty directories give way to the original.
@@ -68,5 +68,5 @@ move_back_entries() { # FROM TO EXCEPT: move all other entries. If a name is tak
             while test -e "$target" || test -L "$target"; do target=$target.recovered; done
             mv -- "$entry" "$target" || exit
         done' sh "$@" ||
-        fail "cannot move the files in $1 back to $2" "move everything but $DATA_ENTRIES back yourself, then retry"
+        fail "cannot move the files in $1 back to $2" "move everything except $DATA_ENTRIES back manually, then try again"
 }

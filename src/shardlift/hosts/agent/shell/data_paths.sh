@@ -32,7 +32,7 @@ likely_data_paths() { proven_data_paths | grep . || configured_data_paths; } # o
 
 store_data_paths() { # LIST
     { mkdir -p "$task/$unit" && printf '%s\n' "$1" | sed '/^$/d' | durable "$task/$unit/data-paths"; } ||
-        fail "cannot write to $task" "check that disk, then retry"
+        fail "cannot write to $task" "check that disk, then try again"
 }
 
 store_open_data_paths() {
@@ -48,8 +48,8 @@ print_if_node() { # DIRECTORY NODE_ID: print its real path if the node's data is
 }
 
 require_no_data() { # DIRECTORY without proof
-    ! has_data_entries "$1" || fail "cannot prove that the data in $1 belongs to $unit, because the node is not running" \
-        "start the node; or, if that is its data path, move these entries out of it: $DATA_ENTRIES. Then retry"
+    ! has_data_entries "$1" || fail "cannot verify that the data in $1 belongs to $unit, because the node is not running" \
+        "start the node; or, if that is its data path, move these entries out of it: $DATA_ENTRIES. Then try again"
 }
 
 require_movable() { # DIRECTORY
@@ -61,7 +61,7 @@ require_movable() { # DIRECTORY
 require_no_linked_entry() { # DIRECTORY: an emptied node would find a dangling link, or fill a different disk
     local link
     link=$(as_engine find "$1/nodes" "$1/indices" -maxdepth 2 -type l -print -quit 2>/dev/null)
-    test -z "$link" || fail "$link is a link inside the node's data" "set path.data to the real directory"
+    test -z "$link" || fail "$link is a symbolic link inside the node's data" "set path.data to the real directory"
 }
 
 check_data_paths() { # LIST: fail if the node cannot be emptied
@@ -114,7 +114,7 @@ empty() {
     describe_folders
     need_backup
     need_stopped
-    found=$(stored_data_paths) || fail "the data paths of $unit are unknown" "start the node, then retry"
+    found=$(stored_data_paths) || fail "the data paths of $unit are unknown" "start the node, then try again"
     for_each_path "$found" require_movable
     for_each_path "$found" empty_data_path
     : >"$task/$unit/emptied"

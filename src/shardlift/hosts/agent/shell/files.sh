@@ -69,7 +69,7 @@ save_configuration() { # as the file `saved`
         rm -f "$saved.new"
         room "$task" 104857600 "the backup"
         fail "the user $user cannot read $conf, or it is too large for a backup" \
-            "let this user read the configuration, and move all other files out of it"
+            "make the configuration readable by this user, and move all other files out of it"
     }
     mv "$saved.new" "$saved"
 }
@@ -82,7 +82,7 @@ backup() {
         save_configuration
         save_installation
     fi
-    names=$(tar -tf "$saved") || fail "the backup $saved is damaged" "delete it, then retry"
+    names=$(tar -tf "$saved") || fail "the backup $saved is corrupt" "delete it, then try again"
     put digest "$({ printf %s "$names" && tar -xOf "$saved"; } | sha256sum | cut -c 1-64)"
     printf '%s\n' "$names" | sed -n 's,^\./\(.*[^/]\)$,file	\1,p' | sort
     as_engine sh -c 'cd "$1" && find . -type l' sh "$conf" 2>/dev/null | sed -n 's,^\./,link	,p'
@@ -96,9 +96,9 @@ need_backup() {
 
 read_file() {
     describe_folders
-    as_engine test -f "$conf/$name" || fail "$conf has no file $name" "list the folder: ls -l $conf" 3
+    as_engine test -f "$conf/$name" || fail "$conf has no file $name" "list the directory: ls -l $conf" 3
     as_engine head -c $PART_BYTES "$conf/$name" ||
-        fail "the user $user cannot read $conf/$name" "let this user read the file"
+        fail "the user $user cannot read $conf/$name" "make the file readable by this user"
 }
 
 saved_file() {
@@ -122,7 +122,7 @@ write_file() { # SHA256
     output=$(as_writer "$folder" sh -c "$SHA256; $REPLACE" sh "$folder" "${name##*/}" "$1" "$ALIKE" 2>&1) || {
         room "$conf" 65536 "the file $name"
         fail "the agent cannot replace $conf/$name${output:+: $output}" \
-            "check that it is a plain file, and that $user may write there"
+            "check that it is a regular file, and that $user can write there"
     }
     echo "$1 $name" >>"$task/$unit/written"
 }

@@ -130,8 +130,8 @@ done'
 HAS_OPEN='for one in /proc/"$1"/fd/*; do test ! "$one" -ef "$2" || exit 0; done; exit 1'
 
 unknown() { # CAUSE: a node that runs must never look stopped
-    fail "Shardlift does not know whether an engine runs on $node/data: $1" \
-        "make sure that no engine runs there. Then remove the file, or give it to the engine's user, and retry"
+    fail "cannot determine whether an engine is running on $node/data: $1" \
+        "make sure that no engine is running there. Then remove the file, or make the engine's user its owner, and try again"
 }
 
 holder() { # print the process that locks the data. Only Linux says so.
@@ -141,23 +141,23 @@ holder() { # print the process that locks the data. Only Linux says so.
         case $status/$name in
         l*) unknown "${name##*/} is a link" ;;
         -*":$user:1/"*node.lock) holder_of && break ;;
-        *node.lock) unknown "$name is not a plain file of the engine's user" ;;
+        *node.lock) unknown "$name is not a regular file owned by the engine's user" ;;
         esac || :
     done
 }
 
 holder_of() { # the file `name`. On btrfs and overlays, the list of locks names another device than stat does.
-    case $device$inode in *[!0-9]*) unknown "$name has no number" ;; esac
+    case $device$inode in *[!0-9]*) unknown "$name does not contain a number" ;; esac
     device=$(printf %02x:%02x $((device >> 8 & 4095)) $((device & 255 | device >> 12 & 1048320)))
     for held in $(awk -v end=":$inode\$" '$2 != "FLOCK" && $6 ~ end { print $5 "/" $6 }' /proc/locks); do
         one=${held%/*}
         test "${held#*/}" = "$device:$inode" || as_engine sh -c "$HAS_OPEN" sh "$one" "$name" || continue
         test "$one" -gt 0 || fail "a process that Shardlift cannot see holds the lock $node/data/$name" \
-            "stop the engine that runs on this data, perhaps in a container, then retry"
+            "stop the engine that is using this data, which may be in a container, then try again"
         runs_as=$(awk '$1 == "Uid:" { print $2 }' "/proc/$one/status" 2>/dev/null)
         test -n "$runs_as" || grep -q " $one ${held#*/} " /proc/locks || continue # it has just ended
-        test "$runs_as" = "$user" || fail "process $one locks the data, but runs as another user than the node's engine" \
-            "look at the process with \`ps -fp $one\`, end it if it is an engine, then retry"
+        test "$runs_as" = "$user" || fail "process $one has locked the data, but runs as a different user than the node's engine" \
+            "check the process with \`ps -fp $one\`, stop it if it is an engine, then try again"
         echo "$one" && return
     done
     return 1
@@ -184,11 +184,11 @@ start() { # IMAGE NAME=VALUE ... PROGRAM ...
     test "$pid" = 0 || return 0
     need_whole
     exec 8>>"$node/run/lock" # the engine inherits it, so it never starts twice, whatever has happened to pid.json
-    flock -n 8 || fail "a process that its engine left behind still holds $node/run/lock" \
-        "find the process with fuser, end it, then retry"
+    flock -n 8 || fail "a leftover child process of its engine still holds $node/run/lock" \
+        "find the process with fuser, stop it, then try again"
     test ! -e "$console" || test "$(wc -c <"$console")" -le $CONSOLE_BYTES || mv "$console" "$node/console.1.log"
     echo "--- start of $image at $(date +%FT%T+00:00)" >>"$console" && cd "$node/run/tmp" ||
-        fail "the agent cannot write to $node" "check disk space, owner and mode there, then retry"
+        fail "the agent cannot write to $node" "check the free disk space, owner and permissions, then try again"
     # This ends when the process closes descriptor 3: then it has its session and its user.
     pid=$(
         umask 027 && ulimit -n "$(ulimit -Hn)"
@@ -198,7 +198,7 @@ start() { # IMAGE NAME=VALUE ... PROGRAM ...
     )
     state=running started=$(date +%s) file=$node/run/pid.json
     facts="\"pid\": $pid, \"started_at_s\": $started, \"mark\": \"$(mark_of "$pid")\", \"image\": \"$image\""
-    echo "{$facts}" >"$file.tmp" && mv "$file.tmp" "$file" || fail "the agent cannot write $file" "check that disk, then retry"
+    echo "{$facts}" >"$file.tmp" && mv "$file.tmp" "$file" || fail "the agent cannot write $file" "check that disk, then try again"
     note start "$facts"
 }
 
@@ -216,10 +216,10 @@ log() { # LINES. Engines also print their log, so the console has both.
 
 need_stopped() {
     look
-    test "$pid" = 0 || fail "${node##*/} still runs as process $pid" "stop it, then retry"
+    test "$pid" = 0 || fail "${node##*/} is still running as process $pid" "stop it, then try again"
 }
 
-must() { output=$("$@" 2>&1) || fail "$output" "check disk space, owner and mode there, then retry"; }
+must() { output=$("$@" 2>&1) || fail "$output" "check the free disk space, owner and permissions, then try again"; }
 
 is_done() { test -e "$task.$1" || grep -qsF "\"$1\": \"$key\"" "$node/node.json"; } # WHAT; earlier releases used node.json
 
@@ -264,12 +264,12 @@ take() { # OTHER. After a crash behind the rename, the other node has no data fo
             require_no_mount_in_data "$1" && require_no_mount_in_data "$node"
             if test -e "$node/data" && ! rmdir "$node/data" 2>/dev/null; then # someone has started the node since
                 is_done fresh_data_for && test ! -e "$node/data.$key.again" ||
-                    fail "the folder $node/data is not empty" "see whose data these are, and move them away; then retry"
+                    fail "the directory $node/data is not empty" "find out whose data this is, and move it elsewhere; then try again"
                 must mv "$node/data" "$node/data.$key.again"
             fi
             must mv "$1/data" "$node/"
         fi
-        test -e "$node/data" || fail "the node ${1##*/} has no data at $1/data" "put the data back there, then retry"
+        test -e "$node/data" || fail "the node ${1##*/} has no data at $1/data" "restore the data to that directory, then try again"
         move_back_foreign "$node/data.$key.again"
         set_done data_taken_for
         note 'hand over' "\"key\": \"$key\", \"source\": \"${1##*/}\""
@@ -297,7 +297,7 @@ keep_engine() { need_keepable; }
 
 need_kept_engine() {
     test -d "$(cat "$task/mark")/bin" ||
-        fail "the old engine $(cat "$task/mark") is gone" "unpack it again with: shardlift image pull; then retry"
+        fail "the old engine $(cat "$task/mark") is missing" "unpack it again with: shardlift image pull; then try again"
 }
 
 keep_down() { :; } # only `start` starts it
@@ -340,7 +340,7 @@ main() {
     saved) saved_file ;;
     write) describe && write_file "$2" ;;
     remove) describe && need_backup && as_engine rm -f "$conf/$name" ;;
-    *) fail "a node in a folder has no verb $verb" "report these words" 2 ;;
+    *) fail "the command $verb is not supported for a local node" "report this error" 2 ;;
     esac
 }
 

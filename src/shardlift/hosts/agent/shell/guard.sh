@@ -25,8 +25,8 @@ ConditionPathExists=!$(guard)
 # The package is whole if this file ends with the line "complete". If not, first install the package again.
 #
 END
-    ! has_marker down || printf '# %s\n' "This node returns to its old version. Without that line, a part of its data may be" \
-        "in the folder shardlift-kept-* of its data folder: do not start it, and let Shardlift retry the rollback." ""
+    ! has_marker down || printf '# %s\n' "This node is being rolled back. Without that line, part of its data may be" \
+        "in the directory shardlift-kept-* in its data directory: do not start it, and let Shardlift retry the rollback." ""
     # The indent keeps each line of a note a comment, and apart from the mark of a complete package.
     newest=$(set +f && ls -t "$STATE"/tasks/*/"$unit/note" 2>/dev/null | head -n 1)
     test -z "$newest" || sed 's/^/#  /' "$newest"
@@ -35,7 +35,7 @@ END
 note() { # SHA256
     new=$task/$unit/note.new
     mkdir -p "$task/$unit" && head -c 65536 >"$new" || fail "the agent cannot write to $task" "check that disk"
-    test "$(sha256sum <"$new" | cut -c 1-64)" = "$1" || fail "the note is incomplete, or has more than 64 KiB" "retry"
+    test "$(sha256sum <"$new" | cut -c 1-64)" = "$1" || fail "the note is incomplete, or larger than 64 KiB" "retry"
     # An old systemd reads the rest of a long line as a new one, and continues a comment after a backslash.
     test "$(tr -d '\n -~' <"$new" | wc -c)" = 0 && ! grep -qE '\\ *$|^.{2001}' "$new" &&
         test -z "$(tail -c 1 "$new")" ||
@@ -54,7 +54,7 @@ need_complete() {
     need_whole
     ! test -e "$(guard)" || is_complete ||
         fail "the package of $unit is not completely installed" \
-            "wait for the end of the installation, or repeat it, which repairs the package"
+            "wait for the installation to finish, or repeat it to repair the package"
 }
 
 guard_off() {

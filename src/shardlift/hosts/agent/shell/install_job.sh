@@ -15,7 +15,7 @@ start_installation() {
     need_backup
     need_whole
     test "$(installed_package)" = "$package" || fail "$unit does not belong to the package $package, but to: $kind" \
-        "upgrade this host by hand: shardlift upgrade CLUSTER --by-hand"
+        "upgrade this host manually: shardlift upgrade CLUSTER --by-hand"
     put before "$(installed_version)" "$(package_state)"
     case $(job_state)-$(installed_version) in running-* | "done $version-$version") return ;; esac
     : >"$task/$unit/changed"
@@ -25,7 +25,7 @@ start_installation() {
     # Whole arguments, or /opt/search would also match /opt/search-warm.
     for other in $(engines_with -zxF -e "-Des.path.home=$home" -e "-Dopensearch.path.home=$home"); do
         test "$(cat "/proc/$other/comm" 2>/dev/null)" != java ||
-            fail "another engine still runs from $home: process $other" "stop all engines of this package first"
+            fail "another engine is still running from $home: process $other" "stop all engines of this package first"
     done
     if ! is_saved_version; then
         need_staged
@@ -40,7 +40,7 @@ start_installation() {
     # A shutdown waits for the end of the installation.
     output=$(systemd-run --unit="shardlift-install-$key" -p KillMode=mixed -p TimeoutStopSec=600 \
         /bin/sh "$(readlink -f -- "$0")" install-now "$key" "$unit" "$package" "$version" 2>&1) ||
-        fail "systemd does not start the installation: $output" "run: systemctl status shardlift-install-$key"
+        fail "systemd failed to start the installation: $output" "run: systemctl status shardlift-install-$key"
     trap - EXIT
 }
 
@@ -51,7 +51,7 @@ run_installation() { # as the job. `incomplete` exists while the node may have a
     exec >>"$task/output" 2>&1 </dev/null
     describe
     installation preflight
-    durable "$task/$unit/incomplete" </dev/null || fail "cannot write to $task" "check that disk, then retry"
+    durable "$task/$unit/incomplete" </dev/null || fail "cannot write to $task" "check that disk, then try again"
     if is_saved_version; then
         restore_installation
         # The operator may now repair the files, and the next backup must include that.

@@ -26,7 +26,7 @@ open_kept() { keeping=$KEPT/$key trees=shardlift-kept-$key task=$KEPT/$key/relea
 lock_kept() { # a verb goes on if its caller is lost, and the next one waits for it
     trap : HUP PIPE
     exec 6<"$keeping" && flock -w $patience_s 6 ||
-        fail "another agent still works on $keeping" "see which with ps, wait for its end, then retry"
+        fail "another agent is still working on $keeping" "find it with ps, wait for it to finish, then try again"
 }
 
 within() { as_engine sh -c 'umask 027 && cd "$1" && shift && exec "$@"' sh "$@"; } # FOLDER COMMAND ...
@@ -43,10 +43,10 @@ durable() { cat >"$1.new" && sync "$1.new" && mv -T "$1.new" "$1" && sync "${1%/
 
 cannot() { # WHAT OUTPUT FOLDER
     case $2 in *'o space left'* | *'uota exceeded'*)
-        fail "the disk at $3 is too full to $1" "free some space there, but leave $trees alone; then retry"
+        fail "the disk at $3 is too full to $1" "free up space on it, but do not touch $trees; then try again"
         ;;
     esac
-    fail "the agent cannot $1: $(printf '%s\n' "${2:-a write has failed}" | head -n 1)" "check the disk and the rights at $3, then retry"
+    fail "the agent cannot $1: $(printf '%s\n' "${2:-a write has failed}" | head -n 1)" "check the disk and the permissions at $3, then try again"
 }
 
 # --- trees
@@ -77,7 +77,7 @@ next_tree() { # FOLDER LISTING: make `next` of the present data folder from this
         named "$2" "\$2 == \"f\" && $LINKED" | within "$1" xargs -r -d '\n' cp -l --parents -t "$next" -- &&
         named "$2" "\$2 == \"f\" && !($LINKED)" |
         within "$1" xargs -r -d '\n' cp --preserve=mode,timestamps --parents -t "$next" -- || return
-    listing "$next" | cmp -s - "$2" || { echo "its files have changed meanwhile" && false; }
+    listing "$next" | cmp -s - "$2" || { echo "its files changed during the operation" && false; }
 }
 
 UNFIT='test -d _state || test -d nodes/0/_state || { echo empty && exit; }
@@ -92,15 +92,15 @@ rm -f $probe $probe.link'
 
 need_fit() { # the data folder: a tree there would have all of it
     require_no_mount_in_entries "$data"
-    found=$(within "$data" sh -c "$UNFIT" 2>&1 </dev/null) || cannot "keep the data of $data" "$found" "$data"
+    found=$(within "$data" sh -c "$UNFIT" 2>&1 </dev/null) || cannot "save the data of $data" "$found" "$data"
     case $found in
     '') ;;
-    empty) fail "$data has no data of a node" "let path.data in the node's settings name the folders that it uses" ;;
-    shared) fail "$data has the data of several nodes" "give each node a folder of its own, and remove nodes/1" ;;
-    unlinked) fail "the file system of $data has no hard links" "move the data to one that has, such as ext4 or XFS" ;;
-    odd*) fail "$data/$(echo "${found#odd }" | head -n 1) is a link or a special file" "let path.data name the real folder" ;;
-    foreign*) fail "$data/$(echo "${found#foreign }" | head -n 1) belongs to another user" "give it to the user $user" ;;
-    *) fail "a part of $data is on another file system, which no hard link reaches" "mount that one at $data itself" ;;
+    empty) fail "$data contains no node data" "set path.data in the node's configuration to the directories that it uses" ;;
+    shared) fail "$data contains the data of several nodes" "give each node its own directory, and remove nodes/1" ;;
+    unlinked) fail "the file system of $data does not support hard links" "move the data to one that does, such as ext4 or XFS" ;;
+    odd*) fail "$data/$(echo "${found#odd }" | head -n 1) is a link or a special file" "set path.data to the real directory" ;;
+    foreign*) fail "$data/$(echo "${found#foreign }" | head -n 1) belongs to a different user" "change its owner to $user" ;;
+    *) fail "part of $data is on a different file system, which hard links cannot span" "mount that file system at $data itself" ;;
     esac
 }
 
@@ -109,13 +109,13 @@ need_unlocked() { # the data folder: also by an engine that a person has started
         device=${found%:*}
         device=$(printf %02x:%02x $((device >> 8 & 4095)) $((device & 255 | device >> 12 & 1048320)))
         ! grep -qsF " $device:${found#*:} " /proc/locks ||
-            fail "an engine still runs on $data" "find it with: fuser -v $data/node.lock $data/nodes/0/node.lock; end it, then retry"
+            fail "an engine is still running on $data" "find it with: fuser -v $data/node.lock $data/nodes/0/node.lock; stop it, then try again"
     done
 }
 
 need_keepable() {
     cp --version 2>/dev/null | grep -q GNU && find --version 2>/dev/null | grep -q GNU ||
-        fail "this host lacks GNU's cp and find, which keep the data" "rely on a snapshot"
+        fail "this host does not have GNU cp and find, which are needed to save rollback data" "use a snapshot instead"
     proven_data_paths | while IFS= read -r data; do
         need_fit
         room "$data" $((2 * $(listing "$data" 2>/dev/null | copied_bytes))) "the rollback data" # a rollback copies them again
@@ -129,16 +129,16 @@ copied_bytes() { awk -F '\t' "!($LINKED)"' { sum += $3 } END { printf "%.0f", su
 need_old_engine() { # or the files of the new version would replace the only ones of the old
     test ! -e "$keeping/$unit.returning" && test ! -e "$keeping/returned" &&
         { test ! -e "$task/mark" || test "$(engine_mark)" = "$(cat "$task/mark")"; } ||
-        fail "the engine has changed since $keeping was kept, so nothing may replace those files" "roll the task back, or finalize it"
+        fail "the engine has changed since $keeping was saved, so those files cannot be replaced" "roll back or finalize the task"
 }
 
 keep_release() {
     describe
     need_old_engine
-    mkdir -p "$keeping" || cannot "keep the release" "" "$KEPT"
+    mkdir -p "$keeping" || cannot "save the release" "" "$KEPT"
     lock_kept
     task=$keeping/release.new
-    rm -rf "$task" && mkdir -p "$task/$unit" || cannot "keep the release" "" "$KEPT"
+    rm -rf "$task" && mkdir -p "$task/$unit" || cannot "save the release" "" "$KEPT"
     trap 'rm -rf "$keeping/release.new"; rmdir "$keeping" "$KEPT" 2>/dev/null' EXIT
     keep_engine
     saved=$task/$unit/config.tar && save_configuration
@@ -146,12 +146,12 @@ keep_release() {
         engine_mark >"$task/mark" && within "$conf" find . >"$task/names" 2>/dev/null
         cd "$task" && test -s mark && test -s names && find . -type f -exec sha256sum {} + >../digests && mv ../digests . &&
             sync -f . && rm -rf ../release && cd .. && mv -T release.new release && sync .
-    } 2>&1) || cannot "keep the release" "$output" "$KEPT"
+    } 2>&1) || cannot "save the release" "$output" "$KEPT"
 }
 
 need_release() {
     test -e "$task/digests" ||
-        fail "this host keeps no release for this node in $keeping" "check that the node still has this host; if so, only a snapshot leads back"
+        fail "this host has no saved release for this node in $keeping" "check that the node is still on this host; if so, it can only be recovered from a snapshot"
     recall
 }
 
@@ -160,17 +160,17 @@ keep_data() {
     lock_kept
     need_stopped
     need_old_engine
-    proven_data_paths | grep -q . || fail "the data paths of the node were not stored before its stop" "retry"
+    proven_data_paths | grep -q . || fail "the node's data paths were not recorded before it stopped" "retry"
     new=$keeping/data.new
-    rm -rf "$keeping/data" "$new" && sync "$keeping" && remove_trees || cannot "replace the kept data" "" "$KEPT"
+    rm -rf "$keeping/data" "$new" && sync "$keeping" && remove_trees || cannot "replace the rollback data" "" "$KEPT"
     trap 'rm -rf "$new"; remove_trees' EXIT
     output=$({ mkdir "$new" && : >"$new/without-caches" &&
         proven_data_paths >"$new/folders" && durable "$keeping/folders" <"$new/folders"; } 2>&1) ||
-        cannot "keep the data" "$output" "$KEPT"
+        cannot "save the data" "$output" "$KEPT"
     each_folder "$new/folders" keep_tree
     need_stopped
     output=$({ find "$new" -exec sync {} + && mv -T "$new" "$keeping/data" && sync "$keeping"; } 2>&1) ||
-        cannot "keep the data" "$output" "$KEPT"
+        cannot "save the data" "$output" "$KEPT"
     trap - EXIT
     put bytes "$(find "$keeping/data" -name '*.listing' -exec awk -F '\t' '{ sum += $3 } END { printf "%.0f", sum }' {} +)"
 }
@@ -178,16 +178,16 @@ keep_data() {
 keep_tree() {
     need_unlocked
     list=$new/$place.listing
-    output=$(listing "$data" 2>&1 >"$list") || cannot "keep the data" "$output" "$KEPT"
+    output=$(listing "$data" 2>&1 >"$list") || cannot "save the data" "$output" "$KEPT"
     odd=$(named "$list" '$2 != "d" && $2 != "f"' | head -n 1)
     if test -n "$odd" || ! grep -qE '^(nodes/0/)?_state	d$' "$list"; then
         need_fit
-        cannot "keep the data of $data" "${output:-$odd}" "$data"
+        cannot "save the data of $data" "${output:-$odd}" "$data"
     fi
     output=$({
         next_tree "$data" "$list" && digests "$next" "$list" >"$new/$place.digests" &&
             within "$data/$trees" sh -c 'sync -f . && mv -T next tree && sync .'
-    } 2>&1) || cannot "keep the data of $data" "$output" "$data"
+    } 2>&1) || cannot "save the data of $data" "$output" "$data"
 }
 
 remove_tree() { require_no_mount "$data/$trees" && as_engine rm -rf -- "$data/$trees"; }
@@ -196,14 +196,14 @@ remove_trees() { test ! -e "$keeping/folders" || each_folder "$keeping/folders" 
 
 # --- look
 
-damaged() { fail "$1" "put it back as it was; if you cannot, only a snapshot leads back"; } # CAUSE
+damaged() { fail "$1" "restore it to its original state; otherwise the cluster can only be recovered from a snapshot"; } # CAUSE
 
 verify() {
     need_release
     found=$(cd "$task" && sha256sum --quiet -c digests 2>/dev/null) ||
-        damaged "the kept file $task/$(echo "$found" | sed 's,^\./,,; s/: FAILED.*//; q') has changed, or is gone"
+        damaged "the rollback file $task/$(echo "$found" | sed 's,^\./,,; s/: FAILED.*//; q') was changed or removed"
     need_kept_engine
-    test -s "$keeping/data/folders" || fail "this host keeps no data for this node in $keeping" "only a snapshot leads back"
+    test -s "$keeping/data/folders" || fail "this host has no rollback data for this node in $keeping" "restore a snapshot instead"
     each_folder "$keeping/data/folders" verify_tree
 }
 
@@ -214,11 +214,11 @@ first_difference() { # FILE: print a line that only this file or only standard i
 
 verify_tree() {
     tree=$data/$trees/tree list=$keeping/data/$place.listing
-    as_engine test -d "$tree" || damaged "the kept data $tree are gone, or their disk is not mounted"
-    test -s "$list" || damaged "the list $list of the kept data is gone"
+    as_engine test -d "$tree" || damaged "the rollback data $tree is missing, or its disk is not mounted"
+    test -s "$list" || damaged "the manifest $list of the rollback data is missing"
     found=$(listing "$tree" 2>/dev/null | first_difference "$list") || found=.
     test -n "$found" || found=$(digests "$tree" "$list" 2>/dev/null | first_difference "${list%.*}.digests") || found=.
-    test -z "$found" || damaged "the kept file $tree/$(echo "$found" | sed 's/	.*//; s/^[0-9a-f]\{64\}  //') has changed, is new, or is gone"
+    test -z "$found" || damaged "the rollback file $tree/$(echo "$found" | sed 's/	.*//; s/^[0-9a-f]\{64\}  //') was changed, added or removed"
     require_no_mount_in_entries "$data"
     as_engine test -d "$data/$trees/next" || room "$data" "$(copied_bytes <"$list")" "the rollback"
 }
@@ -242,7 +242,7 @@ has_kept_shards() {
 
 need_whole() { # or an engine would start on a part of its data, and `free` would delete the rest
     ! has_marker returning ||
-        fail "the node's return to its old version has begun, and is not complete" "retry the rollback, which completes it"
+        fail "the node's rollback has started, but is not complete" "retry the rollback to complete it"
 }
 
 has_marker() { test -n "$(find "$KEPT" -maxdepth 2 -name "$unit.$1" 2>/dev/null)"; } # NAME
@@ -257,14 +257,14 @@ return_to_kept() { # ATTEMPT
     each_folder "$keeping/data/folders" prepare_tree
     keep_down
     test -e "$keeping/$unit.returning" || output=$(durable "$keeping/$unit.returning" </dev/null 2>&1) ||
-        cannot "begin the return" "$output" "$KEPT"
+        cannot "start the rollback" "$output" "$KEPT"
     need_stopped # another program may have started it since
     ! has_kept_data || output=$(echo untouched | durable "$keeping/$unit.returning" 2>&1) ||
-        cannot "begin the return" "$output" "$KEPT"
+        cannot "start the rollback" "$output" "$KEPT"
     return_engine
     each_folder "$keeping/data/folders" place_tree
     output=$({ echo "$1" | durable "$keeping/returned" && rm "$keeping/$unit.returning" && sync "$keeping"; } 2>&1) ||
-        cannot "end the return" "$output" "$KEPT"
+        cannot "finish the rollback" "$output" "$KEPT"
     put changed yes
 }
 
@@ -273,7 +273,7 @@ remove_next() { as_engine rm -rf -- "$data/$trees/next"; }
 prepare_tree() {
     need_unlocked
     output=$(next_tree "$data/$trees/tree" "$keeping/data/$place.listing" 2>&1) ||
-        cannot "bring back the data of $data" "$output" "$data"
+        cannot "restore the data of $data" "$output" "$data"
 }
 
 SWAP='newer=$(mktemp -d "$1/newer.XXXXXX") || exit
@@ -283,7 +283,7 @@ rm -f "$newer/'$CACHE'" "$newer/nodes/0/'$CACHE'" && sync -f .'
 
 place_tree() {
     output=$(within "$data" sh -c "$SWAP" sh "$trees" 2>&1) && listing "$data" | cmp -s - "$keeping/data/$place.listing" ||
-        cannot "bring back the data of $data" "$output" "$data"
+        cannot "restore the data of $data" "$output" "$data"
 }
 
 # --- free
@@ -295,7 +295,7 @@ free_kept() {
     rm -rf "$keeping/data"
     if test -e "$keeping/folders"; then
         recall
-        output=$(remove_trees 2>&1) || cannot "delete the kept data" "$output" "the node's data folders"
+        output=$(remove_trees 2>&1) || cannot "delete the rollback data" "$output" "the node's data folders"
         rm "$keeping/folders"
     fi
     output=$(rm -rf "$keeping" 2>&1) || cannot "delete $keeping" "$output" "$KEPT"

@@ -7,7 +7,7 @@ engine_mark() { as_engine ls "$home/lib" | grep "^$product-[0-9].*jar$"; }
 recall() { # what `describe` has found before the upgrade: a half installed package may not say it
     {
         read -r user && read -r group && read -r home && read -r conf && read -r product && read -r format && read -r version
-    } <"$task/facts" || damaged "the kept file $task/facts is gone"
+    } <"$task/facts" || damaged "the rollback file $task/facts is missing"
     package=$product kind="$format $product" PACKAGES=$task
     test $product = opensearch && prefix=OPENSEARCH || prefix=ES
 }
@@ -15,13 +15,13 @@ recall() { # what `describe` has found before the upgrade: a half installed pack
 present_release() { # set package and version
     package=$product version=$(installed_version)
     test "$(installed_package)" = "$product" ||
-        fail "$unit comes from the package ${kind#* }, and Shardlift keeps only the package $product" "rely on a snapshot"
-    test "$(package_state)" = installed || fail "$package $version is not completely installed" "install it again"
+        fail "$unit is installed from the package ${kind#* }, and Shardlift can only save the package $product" "use a snapshot instead"
+    test "$(package_state)" = installed || fail "$package $version is not completely installed" "reinstall it"
 }
 
 need_known_data() { # All that the node stores must be in the folders that get a tree.
     ! as_engine grep -qsE '^[^#]*(shared_data|remote_store)' "$conf/$product.yml" ||
-        fail "$unit also stores indices outside its data folders: it has path.shared_data or a remote store" "rely on a snapshot"
+        fail "$unit also stores indices outside its data directories: it has path.shared_data or a remote store" "use a snapshot instead"
     proven_data_paths | grep -q . || fail "the data paths of $unit are unknown, because it has no node.lock open" "start the node"
     for_each_path "$(configured_data_paths)" require_no_linked_entry
     need_keepable
@@ -44,7 +44,7 @@ keep_engine() {
     output=$({ # an agent of protocol 2 needs the list of plugins
         printf '%s\n' "$user" "$group" "$home" "$conf" "$product" "$format" "$version" >"$task/facts" &&
             as_engine ls -A "$home/plugins" >"$task/plugins"
-    } 2>&1) || cannot "keep the files of $unit" "$output" "$KEPT"
+    } 2>&1) || cannot "save the files of $unit" "$output" "$KEPT"
 }
 
 need_kept_engine() { :; } # all of it has a digest
@@ -52,10 +52,10 @@ need_kept_engine() { :; } # all of it has a digest
 keep_down() { # until `start`, whatever else would remove the guard
     left=900
     while test -n "$(active_units 'shardlift-install-*')"; do # of the upgrade, whose caller is lost
-        test $((left -= 1)) -gt 0 || fail "an installation still runs" "wait for its end: systemctl list-units 'shardlift-install-*'"
+        test $((left -= 1)) -gt 0 || fail "an installation is still running" "wait for it to finish: systemctl list-units 'shardlift-install-*'"
         sleep 1
     done
-    output=$(durable "$keeping/$unit.down" </dev/null 2>&1) || cannot "begin the return" "$output" "$KEPT"
+    output=$(durable "$keeping/$unit.down" </dev/null 2>&1) || cannot "start the rollback" "$output" "$KEPT"
     guard_on
     sync "$(dirname "$(guard)")" "$UNITS"
 }

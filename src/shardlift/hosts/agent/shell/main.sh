@@ -1,7 +1,7 @@
 # --- the command
 
 count() {
-    test "$1" = "$2" || fail "the verb $verb needs $2 arguments, and got $1" "read the first lines of this program" 2
+    test "$1" = "$2" || fail "the command $verb requires $2 arguments, but got $1" "see the header of this program" 2
 }
 
 main() {
@@ -36,10 +36,10 @@ main() {
     read) count $# 2 && valid_unit "$1" && valid_name "$2" ;;
     saved) count $# 3 && valid_key "$1" && valid_unit "$2" && valid_name "$3" ;;
     write) count $# 4 && valid_key "$1" && valid_unit "$2" && valid_name "$3" && valid_digest "$4" ;;
-    *) wrong VERB "$verb" "use a verb of the first lines of this program" ;;
+    *) wrong VERB "$verb" "use a command from the header of this program" ;;
     esac
     test "$(id -u)" = 0 ||
-        fail "the host agent does not run as root" "run it with sudo; 'shardlift host sudoers' shows how"
+        fail "the host agent is not running as root" "run it with sudo; 'shardlift host sudoers' shows how"
     case $verb in
     version) put digest "$(sha256sum "$0" | cut -c 1-64)" && put protocol $PROTOCOL ;;
     find) find_engine "$1" ;;

@@ -59,7 +59,7 @@ fill_data_copies() { # or leave them empty, and say why; set metadata_bytes
     metadata_bytes=$(in_data_copies metadata_files | awk -F '\t' '{ sum += $2 } END { printf "%.0f", sum }')
     free_bytes=$(free "$REHEARSAL")
     if test "$metadata_bytes" = 0; then
-        problem="the user $user finds no metadata in $(printf %s "$folders" | xargs)"
+        problem="the user $user found no metadata in $(printf %s "$folders" | xargs)"
     elif test "${free_bytes%% *}" -lt $((metadata_bytes * 3)); then # the engine writes it anew
         problem="a copy of the metadata needs $((metadata_bytes * 3 / 1048576 + 1)) MiB of free disk at $STATE"
     elif in_data_copies copy_metadata; then

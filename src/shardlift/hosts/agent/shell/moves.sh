@@ -165,7 +165,7 @@ piece() { # KIND NAME COMMAND ...: keep the archive that the command prints; equ
     what=$1 name=$2 && shift 2
     "$@" >"$pieces/new" || {
         room "$pieces" 104857600 "a copy of $name"
-        fail "the agent cannot read $name" "let the user $user read it, then retry"
+        fail "the agent cannot read $name" "make it readable by the user $user, then try again"
     }
     sum=$(sha256sum <"$pieces/new" | cut -c 1-64)
     mv "$pieces/new" "$pieces/$sum"

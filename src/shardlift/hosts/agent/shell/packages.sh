@@ -15,7 +15,7 @@ wait_for_package_lock() {
     local holder deadline=$(($(date +%s) + LOCK_SECONDS))
     while holder=$(find_lock_holder); do
         test "$(date +%s)" -lt "$deadline" ||
-            fail "another package manager is running: $holder" "wait until it has finished, then retry"
+            fail "another package manager is running: $holder" "wait until it has finished, then try again"
         sleep 1
     done
 }
@@ -50,7 +50,7 @@ unpack_package() { # ROOT
     need_staged
     room "$STATE" "$(unpacked_bytes)" "the rehearsal"
     (umask 022 && mkdir "$1" && cd "$1" && installation extract "$(staged_file "$format")") ||
-        fail "cannot unpack the package $package $version" "check the package and the disk at $STATE, then retry"
+        fail "cannot unpack the package $package $version" "check the package and the disk at $STATE, then try again"
 }
 
 run_installer() { # dpkg or rpm, not apt or dnf: they repair a half-installed package, and run no hooks of other programs
@@ -66,7 +66,7 @@ run_installer() { # dpkg or rpm, not apt or dnf: they repair a half-installed pa
     explain "$output"
     cause=$(printf '%s\n' "$output" | sed -n '/^dpkg: error processing/ { n; s/^ *//p; }' | head -n 1)
     fail "${installer%% *} cannot install $package $version: ${cause:-$(printf '%s\n' "$output" | tail -n 1)}" \
-        "remove the cause, then retry"
+        "fix the cause, then try again"
 }
 
 replace_package() {
@@ -88,7 +88,7 @@ finish_package() { # undo what `replace_package` needed, also after an interrupt
 
 hold_package() {
     : >"$task/$unit/hold"
-    installation hold || fail "cannot hold the package $package" "hold it yourself, then retry"
+    installation hold || fail "cannot hold the package $package" "hold it manually, then try again"
 }
 
 install_package() {
@@ -117,7 +117,7 @@ find_package() {
 save_package() {
     local file target="$task/$package-$version.$format"
     file=$(find_local_package) || { put lacks "$format" "$package" "$version" && exit; }
-    output=$(ln -- "$file" "$target" 2>/dev/null || cp -- "$file" "$target" 2>&1) || cannot "keep the package" "$output" "$KEPT"
+    output=$(ln -- "$file" "$target" 2>/dev/null || cp -- "$file" "$target" 2>&1) || cannot "save the package" "$output" "$KEPT"
     rm -f "$(staged_file "$format")" # the upgrade must find what its rehearsal has found
 }
 

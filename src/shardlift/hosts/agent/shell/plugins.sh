@@ -16,8 +16,8 @@ is_built_in() { # NAME: whether this plugin has become a module of the engine
 
 require_plugin() { # NAME
     is_built_in "$1" || test -e "$(staged_file "$1")" ||
-        fail "$package $version comes without the plugin $1, which this node has" \
-            "download the plugin for $version, and give it to Shardlift: shardlift image add FILE"
+        fail "$package $version does not include the plugin $1, which this node has" \
+            "download the plugin for $version, and add it to Shardlift: shardlift image add FILE"
 }
 
 add_plugin() { # HOME CONFIGURATION NAME: unpack a staged plugin into these directories
@@ -40,7 +40,7 @@ add_plugin() { # HOME CONFIGURATION NAME: unpack a staged plugin into these dire
 complete_release() { # HOME CONFIGURATION: give an unpacked release the node's set of plugins
     local plugin packaged
     test ! -e "$home/modules/x-pack-security" || test -e "$1/modules/x-pack-security" ||
-        fail "the archive of $package $version lacks x-pack-security, which this node has" \
+        fail "the archive of $package $version does not include x-pack-security, which this node has" \
             "add the vendor's complete archive: shardlift image add FILE"
     for plugin in $(removed_plugins); do remove_plugin "$1" "$plugin"; done
     packaged=$(installation list_files)
@@ -94,7 +94,7 @@ set_aside_added_plugins() { # those installed since the backup: the old version 
     for plugin in $(as_engine ls "$home/plugins"); do
         ! is_listed "$plugin" "$known" || continue
         set_aside "$home/plugins/$plugin.tar" as_engine tar -C "$home" --ignore-failed-read -cf - "plugins/$plugin" "bin/$plugin" ||
-            fail "cannot set the plugin $plugin aside" "check the disk at $REPLACED, then retry"
+            fail "cannot set the plugin $plugin aside" "check the disk at $REPLACED, then try again"
         remove_plugin "$home" "$plugin"
     done
 }

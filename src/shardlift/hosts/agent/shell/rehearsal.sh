@@ -25,14 +25,14 @@ available_kib() { awk '/^MemAvailable/ { print $2 }' /proc/meminfo; }
 
 rehearsal_possible() { # FOLDER: on the disk of its files
     for tool in flock ip nsenter openssl setpriv ss; do
-        command -v $tool >/dev/null || rehearsed unknown "this host lacks the program $tool"
+        command -v $tool >/dev/null || rehearsed unknown "$tool is not installed on this host"
     done
     for folder in "$home" "$conf" $folders; do
         case $folder in *[!A-Za-z0-9/_.@-]*) rehearsed unknown "the paths of $unit contain unusual characters" ;; esac
     done
     test "$(available_kib)" -gt $((REHEARSAL_MIB * 3072)) ||
         rehearsed unknown "a rehearsal needs $((REHEARSAL_MIB * 3)) MiB of free memory"
-    ! findmnt -no OPTIONS -T "$1" | grep -q noexec || rehearsed unknown "no program may run from the disk at $STATE"
+    ! findmnt -no OPTIONS -T "$1" | grep -q noexec || rehearsed unknown "the disk at $STATE does not allow executing programs"
 }
 
 rehearse() { # yes|no: whether the copy gets the metadata
@@ -48,7 +48,7 @@ start_rehearsal() { # yes|no FUNCTION that lays out the copy
     rehearsal_possible "$STATE"
     # One whose caller has left goes on. Its end would remove our files, and its success spares us the work.
     exec 7<"$STATE"
-    flock -w $((REHEARSAL_SECONDS + 60)) 7 || fail "another rehearsal does not end on this host" "see which with ps, and end it"
+    flock -w $((REHEARSAL_SECONDS + 60)) 7 || fail "another rehearsal is still running on this host" "find it with ps, and stop it"
     systemctl stop 'shardlift-rehearsal-*' 2>/dev/null # of an agent that was killed
     rm -rf "$REHEARSAL"
     mkdir -p "$REHEARSAL"
@@ -223,7 +223,7 @@ check_rights() { # The copy has folders of its own. So a shell in the very sandb
         rehearsed no "systemd cannot start the unit of $package $version: $missing"
     closed=$(grep -svxF "$conf" "$REHEARSAL/readonly" | sort -u | sed '/ /s/.*/"&"/' | paste -s -d ' ')
     test -z "$closed" || rehearsed no \
-        "its unit lets it only read $closed; run systemctl edit $unit, and add [Service] ReadWritePaths=$closed"
+        "its unit has read-only access to $closed; run systemctl edit $unit, and add [Service] ReadWritePaths=$closed"
 }
 
 close_configuration() { # print the commands that leave the copy as few rights to its configuration folder as the node has
@@ -265,7 +265,7 @@ check_sandbox() { # print the commands for that
     refuse() { echo "no sandbox: \$1" && echo "node ended with 1" && sleep 60; exit 1; }
     case \$(readlink /proc/self/ns/net) in '' | '$(cat "$REHEARSAL/outside")') refuse "a network of its own" ;; esac
 END
-    printf '%s\n' "$folders" | sed "s,.*,    test -e '&/$COPY_MARK' || refuse 'a folder in the place of &',"
+    printf '%s\n' "$folders" | sed "s,.*,    test -e '&/$COPY_MARK' || refuse 'a directory in place of &',"
     repositories | sed "s,.*,    test ! -w '&' || refuse 'a read-only view of &',"
 }
 
@@ -364,7 +364,7 @@ watch_rehearsal() { # until two ports listen and one answers; the transport port
     done
     collect_errors
     test -n "$answer" || { test -n "$up" && ! has_ended; } || explain_rehearsal
-    case $answer in *' 500 '*) rehearsed no "the node answers every request with $answer" ;; esac
+    case $answer in *' 500 '*) rehearsed no "the node responds to every request with $answer" ;; esac
     check_copied_heap
     { printf '%s\n' "$inputs" && put seconds "$up"; } >"$REHEARSAL/result"
     check_copied_certificates
@@ -397,11 +397,11 @@ hidden_file() { # print a path in the errors that the operator has added to the 
 }
 
 explain_rehearsal() { # the copy did not open its ports: find the cause in what it printed
-    ! grep -aqE 'ended with 137$' "$REHEARSAL/out" || rehearsed unknown "the kernel killed the copy of the node for its memory"
+    ! grep -aqE 'ended with 137$' "$REHEARSAL/out" || rehearsed unknown "the kernel killed the copy of the node because it ran out of memory"
     ! grep -aqE 'java\.lang\.OutOfMemoryError' "$REHEARSAL/out" ||
         rehearsed unknown "the copy of the node ran out of memory, with a heap of $heap_mib MiB"
     lacks=$(sed -n 's/^no sandbox: //p' "$REHEARSAL/out")
-    test -z "$lacks" || rehearsed unknown "systemd does not give the copy of the node $lacks, so it must not start"
+    test -z "$lacks" || rehearsed unknown "systemd did not give the copy of the node $lacks, so it was not started"
     test "$seconds" -lt $REHEARSAL_SECONDS || rehearsed unknown "the copy of the node did not start within $seconds s"
     cause=$(grep -am1 'Read-only file system' "$REHEARSAL/errors")
     test -z "$cause" || rehearsed unknown "the sandbox does not let the copy of the node write to the host: $cause"
@@ -423,7 +423,7 @@ check_copied_heap() { # the copy has a small heap, but logs the node's own
     own=$(grep -am1 'JVM arguments' "$REHEARSAL/out" | tr ', ' '\n\n' | grep ^-Xmx | tail -n 2 | head -n 1 |
         sed 's,^-Xmx,,; s,[^0-9kmgKMG].*,,' | tr kmg KMG)
     test "$(numfmt --from=iec "${own:-0}")" -lt $(($(awk '/^MemTotal/ { print $2 }' /proc/meminfo) * 1024)) ||
-        rehearsed no "the node's own heap, $own, is larger than the memory of this host"
+        rehearsed no "the node's configured heap, $own, is larger than this host's memory"
 }
 
 report_tls_failure() { put tls failed && rehearsed no "$1"; } # CAUSE
@@ -433,7 +433,7 @@ check_copied_certificates() { # an engine can start with an expired certificate,
         nsenter -t "$pid" -n timeout 9 openssl s_client -connect "$port" </dev/null >"$REHEARSAL/tls" 2>&1
         openssl x509 -in "$REHEARSAL/tls" -out "$REHEARSAL/certificate" 2>/dev/null || continue
         openssl x509 -in "$REHEARSAL/certificate" -noout -checkend 0 >/dev/null ||
-            report_tls_failure "the certificate at $port has expired, so other nodes refuse it"
+            report_tls_failure "the certificate at $port has expired, so other nodes will reject it"
         wrong=$(grep -a :error: "$REHEARSAL/tls" | grep -avi 'certificate required\|bad certificate\|unexpected eof')
         test -z "$wrong" || report_tls_failure "TLS fails at $port: $wrong"
         put served "$port" "$(first_certificate <"$REHEARSAL/certificate")" >>"$REHEARSAL/result"

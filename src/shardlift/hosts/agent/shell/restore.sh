@@ -24,7 +24,7 @@ save_installation() { # everything but config.tar and the programs, which only r
     mkdir "$state/files"
     unit_files | grep -v "^$conf/" | roots_files | while read -r file; do
         mkdir -p "$state/files${file%/*}" && cp -pLT -- "$file" "$state/files$file" || exit
-    done || fail "cannot save the files of $unit" "check the disk at $state, then retry"
+    done || fail "cannot save the files of $unit" "check the disk at $state, then try again"
 }
 
 restore_installation() { # the node is stopped, and `version` is the saved one
@@ -42,7 +42,7 @@ restore_installation() { # the node is stopped, and `version` is the saved one
     rm -f "$task/$unit/proposed"
     systemctl daemon-reload
     { sync -f /etc /var/lib && as_engine sync -f "$home" "$conf"; } || # rpm does not sync
-        fail "cannot flush the restored files to disk" "check the disks, then retry"
+        fail "cannot flush the restored files to disk" "check the disks, then try again"
 }
 
 restore_unit_files() {
@@ -51,7 +51,7 @@ restore_unit_files() {
     test -d "$saved" || return 0
     find "$saved" -type f -printf '/%P\n' | while read -r file; do
         cmp -s "$saved$file" "$file" || restore_unit_file "$saved$file" "$file" ||
-            fail "cannot restore $file" "check that only root can write to its directory, then retry"
+            fail "cannot restore $file" "check that only root can write to its directory, then try again"
     done || exit
 }
 
@@ -102,7 +102,7 @@ remove_demo_certificates() {
             restore_entry "$copy" "$file"
         elif must_remove "$copy" "$file"; then
             remove_entry "$copy" "$file"
-        fi || fail "cannot remove the demo certificate $conf/$file" "move it away, then retry"
+        fi || fail "cannot remove the demo certificate $conf/$file" "move it elsewhere, then try again"
     done
     rm -rf "$copy"
 }
@@ -116,7 +116,7 @@ revert() {
 
 revertible() {
     test -e "$task/$unit/config.tar" ||
-        fail "the backup that the upgrade has made of $unit is gone" "put $task back, if you have a copy"
+        fail "the pre-upgrade backup of $unit is missing" "restore $task, if you have a copy"
     describe
     check_data_paths "$(proven_data_paths)"
 }

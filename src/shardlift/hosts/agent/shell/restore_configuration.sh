@@ -24,7 +24,7 @@ is_from_installation() { # NAME: whether the file is still as the installation o
 
 unpack_saved_configuration() { # DIRECTORY
     { rm -rf "$1" && mkdir "$1" && tar -C "$1" --no-same-owner -pxf "$task/$unit/config.tar" && chmod -R u+rwX "$1"; } ||
-        fail "cannot unpack the saved configuration to $1" "check that disk, then retry"
+        fail "cannot unpack the saved configuration to $1" "check that disk, then try again"
 }
 
 is_behind_link() { # NAME: then the file is outside the configuration directory
@@ -136,7 +136,7 @@ restore_configuration() {
     plan=$(plan_configuration_restore "$copy")
     test -z "$plan" || printf '%s\n' "$plan" | while IFS= read -r step; do
         "${step%% *}_entry" "$copy" "${step#* }" </dev/null ||
-            fail "cannot ${step%% *} $conf/${step#* }" "check the permissions there and the disk at $REPLACED, then retry"
+            fail "cannot ${step%% *} $conf/${step#* }" "check the permissions there and the disk at $REPLACED, then try again"
     done || exit
     rm -rf "$copy"
 }

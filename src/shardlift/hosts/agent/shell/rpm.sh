@@ -127,7 +127,7 @@ download_with_dnf5() { # It checks signatures only while it installs. rpm also r
     find "$work" -name "$package-$version*" | while read -r file; do
         case $(rpmkeys --checksig "$file" 2>&1) in *' signatures OK') continue ;; esac
         fail "$package $version has no signature that this host trusts" \
-            "run rpm --import with the vendor's key, or give Shardlift the package: shardlift image add FILE"
+            "run rpm --import with the vendor's key, or add the package to Shardlift: shardlift image add FILE"
     done || exit
 }
 

@@ -29,7 +29,7 @@ sandbox_room() {
     installation list_configuration | while read -r file digest; do
         ! is_edited "$file" "$digest" || put edited "${file#"$conf"/}"
     done
-    command -v bash >/dev/null || rehearsed unknown "this host lacks the program bash"
+    command -v bash >/dev/null || rehearsed unknown "bash is not installed on this host"
     REHEARSAL_MIB=0 # Shardlift chooses the heap
     rehearsal_possible "$disk"
 }
@@ -65,7 +65,7 @@ make_sandbox() { # SECONDS FREE
     keeper_script "$1" "$2" >"$SANDBOX/keeper"
     keeper_unit >"/run/systemd/system/$network"
     systemctl start "$network" 2>/dev/null
-    has_sandbox || rehearsed unknown "systemd does not give the sandbox a network of its own"
+    has_sandbox || rehearsed unknown "systemd did not give the sandbox a private network"
     make_data_copies || rehearsed unknown "the agent cannot write to $SANDBOX"
     chmod "$(as_engine stat -L -c %a -- "$data")" "$SANDBOX/data1"
 }
@@ -122,8 +122,8 @@ sandbox_start() { # MIB SECONDS yes|no FREE; yes: the node keeps the data of its
 }
 
 no_sandbox() {
-    fail "the sandbox is gone: its disk has run short, its deadline has passed, or the host has rebooted" \
-        "compare again, perhaps with fewer --indices"
+    fail "the sandbox is gone: its disk ran out of space, it timed out, or the host rebooted" \
+        "run the comparison again, possibly with fewer --indices"
 }
 
 ask() { # SECONDS for each request

@@ -9,14 +9,14 @@ settle() { # on a spare host, which has no such unit yet
     mkdir -p "$here"
     room "$STATE" 104857600 "the configuration"
     cat >"$parcel" && exec </dev/null
-    test "$(tail -n 1 "$parcel")" = end || fail "the configuration of the node arrived incomplete" "retry"
+    test "$(tail -n 1 "$parcel")" = end || fail "the node's configuration was truncated in transit" "retry"
     ! cmp -s "$parcel" "$here/parcel" || { put settled before && return; }
     choose_format
     product=$package kind="$format $package" conf=$(listed config) user=$(listed account | cut -f 1)
     test -e "$here/settled" || has_package || : >"$here/installed"
     has_package && test "$(installed_version)" = "$version" || need_staged
     test -e "$here/before.tar" || { people_files "$conf" >"$here/before.new" && mv "$here/before.new" "$here/before.tar"; } ||
-        fail "the agent cannot read all files in $conf" "give them to the owner of that folder, then retry"
+        fail "the agent cannot read all files in $conf" "change their owner to the owner of that directory, then try again"
     keep_own_certificates
     : >"$here/settled"
     guard_on
@@ -50,7 +50,7 @@ add_account() { # USER UID GROUP GID HOME SHELL: with the node's ids if they are
         getent passwd -- "$1" || useradd --system $(getent passwd -- "$2" >/dev/null || echo "--uid=$2") \
             --gid "$3" --no-create-home --home-dir "$5" --shell "$6" -- "$1" || exit
         for one in $(listed member); do ! getent group -- "$one" || usermod -a -G "$one" -- "$1" || exit; done
-    } 2>&1 >/dev/null) || fail "the agent cannot create the user $1: $output" "create this user, then retry"
+    } 2>&1 >/dev/null) || fail "the agent cannot create the user $1: $output" "create this user, then try again"
     user=$1 group=$3
 }
 
@@ -66,7 +66,7 @@ settle_folders() { # Root makes all that are missing first, and gives them away 
             test -e "$path" || { echo "$path" >>"$here/created" && mkdir -- "$path"; }
         else
             as_engine sh -c 'test -e "$2" || mkdir -m "$1" -- "$2"' sh "$mode" "$path" </dev/null 2>/dev/null
-        fi || fail "the user $user cannot create $path" "create it for this user, then retry"
+        fi || fail "the user $user cannot create $path" "create it for this user, then try again"
     done || exit
     listed folder | sort -r -t "$TAB" -k 4 | while IFS=$TAB read -r mode owner crowd path; do
         is_roots "$(above "$path")" && test ! -L "$path" || continue
@@ -75,7 +75,7 @@ settle_folders() { # Root makes all that are missing first, and gives them away 
             test "$owner" = "$user" || continue
             grep -qs "$TAB$path\$" "$here/adopted" || stat --printf '%a\t%U\t%G\t%n\n' -- "$path" >>"$here/adopted"
         fi
-        give "$mode" "$owner" "$crowd" "$path" || fail "the agent cannot give $path to $owner" "do it yourself, then retry"
+        give "$mode" "$owner" "$crowd" "$path" || fail "the agent cannot change the owner of $path to $owner" "change it manually, then try again"
     done || exit
 }
 
@@ -97,7 +97,7 @@ keep_own_certificates() { # those that people have made for this host: before th
             ln -s -- "$target" "$own.new"
         else
             "$@" head -c $PART_BYTES -- "$file" </dev/null >"$own.new" 2>/dev/null ||
-                fail "the owner of $(above "$file") cannot read $file" "give the file to this user, then retry"
+                fail "the owner of $(above "$file") cannot read $file" "make this user the owner of the file, then try again"
         fi
         grep -qsxF -- "$(content_of "$own.new") $name" "$here/brought" || mv -T "$own.new" "$own"
     done || exit
@@ -108,7 +108,7 @@ content_of() { readlink -- "$1" || sha256sum <"$1" | cut -c 1-64; } # FILE or li
 open_piece() { # ARCHIVE TARGET: unpack it as $work/new, with its owners, where nobody but root can reach it
     if can_exchange "$2"; then work=$(above "$2")/.shardlift-$key; else work=$here/work; fi
     rm -rf -- "$work" && mkdir -m 700 -- "$work" "$work/new" && tar -C "$work/new" --same-owner -pxf "$1" ||
-        fail "the agent cannot unpack the files for $2" "check the disks at $work and $STATE, then retry"
+        fail "the agent cannot unpack the files for $2" "check the disks at $work and $STATE, then try again"
 }
 
 can_exchange() { root_only "$(above "$1")" && ! mountpoint -q -- "$1" && test ! -L "$1"; } # FOLDER
@@ -120,7 +120,7 @@ exchange() { # TARGET: make this folder what `open_piece` has unpacked. Where ro
     else
         as_writer "$(above "$1")" mkdir -p -- "$1" && as_writer "$1" find -H "$1" -mindepth 1 -delete &&
             tar -C "$work/new" -cf - . | as_writer "$1" tar -C "$1" -pxf -
-    fi || fail "the agent cannot write to $1" "check the rights and the disk there, then retry"
+    fi || fail "the agent cannot write to $1" "check the permissions and the disk, then try again"
     rm -rf -- "$work"
 }
 
@@ -135,7 +135,7 @@ settle_configuration() { # exactly that of the node, but with the content of thi
         elif test -e "$own"; then
             test ! -L "$file" || { rm -- "$file" && : >"$file" && chown -- "$user:$group" "$file"; }
             cat -- "$own" >"$file"
-        fi || fail "the agent cannot keep $conf/$name" "check the disk there, then retry"
+        fi || fail "the agent cannot save $conf/$name" "check the disk there, then try again"
     done >"$here/brought.new" || exit
     exchange "$conf"
     cat "$here/brought.new" >>"$here/brought"
@@ -145,8 +145,8 @@ settle_files() { # outside the configuration folder. What the node only links to
     restore_files
     for what in system linked; do
         tar -tf "$(arrived $what)" | while read -r file; do
-            is_roots "$(above "/$file")" || fail "not only root can write to $(above "/$file"), so the agent puts nothing there" \
-                "correct the rights there, then retry"
+            is_roots "$(above "/$file")" || fail "users other than root can write to $(above "/$file"), so the agent does not install files there" \
+                "correct its permissions, then try again"
             if test ! -e "/$file" && test ! -L "/$file"; then
                 echo "/$file" >>"$here/added-$what"
             elif test $what = system; then
@@ -155,7 +155,7 @@ settle_files() { # outside the configuration folder. What the node only links to
                 continue
             fi
             tar -C / --same-owner -pxf "$(arrived $what)" -- "$file" ||
-                fail "the agent cannot write /$file" "check the disk there, then retry"
+                fail "the agent cannot write /$file" "check the disk there, then try again"
             case $file in etc/sysctl.d/*) sysctl -q -p "/$file" >/dev/null 2>&1 || : ;; esac # else from the next boot on
         done || exit
     done
@@ -192,7 +192,7 @@ has_shards() { # FOLDER; kept data count too
 has_no_shards() { ! has_shards "$1"; } # DIRECTORY
 
 require_empty() { # DIRECTORY
-    ! has_files "$1" || fail "the data folder $1 is not empty" "see whose data these are, and move them away; then retry"
+    ! has_files "$1" || fail "the data directory $1 is not empty" "find out whose data this is, and move it elsewhere; then try again"
 }
 
 clear_data_path() { data=$1 && need_unlocked && { ! has_data_entries "$1" || delete_data_entries "$1"; }; } # DIRECTORY
@@ -241,7 +241,7 @@ clear_configuration() { # the empty folder keeps owner and mode
 enabled() { # yes|no
     describe
     case $1 in yes) verb=enable ;; *) verb=disable ;; esac
-    output=$(systemctl $verb "$unit" 2>&1) || fail "systemd does not $verb $unit: $output" "run: systemctl $verb $unit"
+    output=$(systemctl $verb "$unit" 2>&1) || fail "systemd failed to $verb $unit: $output" "run: systemctl $verb $unit"
     ! grep -qsx "analyzer${TAB}yes" "$task/$unit/parcel" || systemctl -q $verb --now --no-block $ANALYZER 2>/dev/null
     # If the node returns to its old host, `tidy` leaves this one as it was.
     if test "$1" = no && test -e "$task/$unit/parcel"; then : >"$task/$unit/settled"; else rm -f "$task/$unit/settled"; fi

@@ -23,7 +23,7 @@ choose_format() { # deb or rpm: how this host has the package, or would get it
 
 need_dnf() {
     test "$format" = deb || command -v dnf >/dev/null || fail "this host has neither apt nor dnf" \
-        "give Shardlift the package: shardlift image add FILE"
+        "add the package to Shardlift: shardlift image add FILE"
 }
 
 offered() { installation offered "${1-}" | sort -uV; } # [OUTPUT of `refresh`]: print the versions, the oldest first
@@ -32,12 +32,12 @@ explain() { # OUTPUT: end with the cause if another program holds a lock, or a d
     if locked "$1"; then
         pid=$(printf '%s\n' "$1" | sed -nE 's/.*(process|with pid|locked by) ([0-9]+).*/\2/p' | tail -n 1)
         who=$(cat "/proc/${pid:-none}/comm" 2>/dev/null)
-        fail "another package manager is running: ${who:-unknown}${pid:+ (process $pid)}" "wait for its end, then retry"
+        fail "another package manager is running: ${who:-unknown}${pid:+ (process $pid)}" "wait for it to finish, then try again"
     fi
     case $1 in *'o space left on device'* | *'ot enough free space'* | *' needs '*' more space '*) ;; *) return 0 ;; esac
     full=$(df -Pk / /etc /usr/share /var/lib /var/cache "/usr/share/${package-}" 2>/dev/null | tail -n +2 |
         sort -n -k 4 | awk 'NR == 1 { printf "%s has %d MiB free", $6, $4 / 1024 }')
-    fail "a disk is full: $full" "free 2 GiB there, then retry"
+    fail "a disk is full: $full" "free 2 GiB there, then try again"
 }
 
 source_problem() { # OUTPUT of `refresh`: end with the cause if a source of the package does not work
@@ -48,10 +48,10 @@ source_problem() { # OUTPUT of `refresh`: end with the cause if a source of the 
     key=$(printf '%s\n' "$lines" | grep -m 1 -oE '(NO_PUBKEY|EXPKEYSIG|REVKEYSIG|BADSIG) [0-9A-F]+' ||
         printf '%s\n' "$lines" |
         grep -m 1 -iE "not signed|signatures were invalid|couldn't be verified|GPG|OpenPGP|signing key")
-    test -z "$key" || fail "this host does not trust the signature of its package source: $key" \
-        "install the vendor's present signing key, then run: $update"
+    test -z "$key" || fail "this host does not trust the signature of its package repository: $key" \
+        "install the vendor's current signing key, then run: $update"
     cause=$(printf '%s\n' "$lines" | grep -m 1 -i fail || printf '%s\n' "$lines" | head -n 1)
-    fail "this host cannot reach its package source: ${cause#*: }" "repair the source or the network, then run: $update"
+    fail "this host cannot reach its package repository: ${cause#*: }" "repair the repository or the network, then run: $update"
 }
 
 stage() {
@@ -62,10 +62,10 @@ stage() {
     if ! offered | grep -qxF "$version"; then
         source_problem "$index"
         versions=$(offered | xargs)
-        test -n "$versions" || fail "no package source of this host has $package" \
-            "add the vendor's source for $version, or give Shardlift the package: shardlift image add FILE"
-        fail "the package source of this host does not have $package $version; it has: $versions" \
-            "choose one of these, or give Shardlift the package: shardlift image add FILE"
+        test -n "$versions" || fail "no package repository of this host provides $package" \
+            "add the vendor's repository for $version, or add the package to Shardlift: shardlift image add FILE"
+        fail "this host's package repository does not provide $package $version; available versions: $versions" \
+            "choose one of these, or add the package to Shardlift: shardlift image add FILE"
     fi
     mkdir -p "$PACKAGES"
     work=$(mktemp -d "$PACKAGES/new.XXXXXX") || fail "the agent cannot write to $PACKAGES" "check that disk"
@@ -75,7 +75,7 @@ stage() {
         source_problem "$index"
         cause=$(printf '%s\n' "$output" | grep -m 1 -E '^(E|Error|Err):' || printf '%s\n' "$output" | tail -n 1)
         fail "this host cannot download $package $version: $cause" \
-            "find the cause on the host with apt-get or dnf, then retry"
+            "find the cause on the host with apt-get or dnf, then try again"
     }
     set +f
     set -- "$work"/*."$format"

@@ -29,7 +29,7 @@ received() { # SHA256
     part=$(staged_file "$file").part
     if test "$(sha256sum <"$part" | cut -c 1-64)" != "$1"; then
         rm -f "$part"
-        fail "$file of $package $version arrived damaged" "retry"
+        fail "$file of $package $version was corrupted in transit" "retry"
     fi
     case $file in
     deb | rpm) is=$("${file}_identify" "$part") ;;
@@ -38,7 +38,7 @@ received() { # SHA256
     if test "$is" != "$package $version"; then
         rm -f "$part"
         fail "the $file file that Shardlift has for $package $version is: ${is:-no package}" \
-            "give Shardlift the vendor's file, under its own name: shardlift image add FILE"
+            "add the vendor's file to Shardlift under its original name: shardlift image add FILE"
     fi
     stage_file "$part" "$file"
 }

@@ -30,7 +30,7 @@ start() {
     test "$(show NeedDaemonReload)" != yes || systemctl daemon-reload
     systemctl reset-failed -- "$unit" 2>/dev/null # or a start limit could refuse
     output=$(systemctl start --no-block -- "$unit" 2>&1) ||
-        fail "systemd does not start $unit: $output" "run: systemctl status $unit"
+        fail "systemd failed to start $unit: $output" "run: systemctl status $unit"
 }
 
 find_command_lines() (set +f && grep -als "$@" /proc/[0-9]*/cmdline) # ARGUMENTS of grep
@@ -67,19 +67,19 @@ reboot() {
     esac
     need_stopped
     other=$(running_engines | head -n 1)
-    test -z "$other" || fail "another engine runs on this host: process ${other% *} of ${other#* }" \
-        "reboot the host yourself when no engine runs there"
+    test -z "$other" || fail "another engine is running on this host: process ${other% *} of ${other#* }" \
+        "reboot the host manually when no engine is running on it"
     { mkdir -p "$task/$unit" && echo "$now" | durable "$before"; } ||
         fail "the agent cannot write to $task" "check that disk"
-    output=$(systemctl reboot 2>&1) || fail "systemd does not reboot this host: $output" "run: systemctl status reboot.target"
+    output=$(systemctl reboot 2>&1) || fail "systemd failed to reboot this host: $output" "run: systemctl status reboot.target"
     put rebooted no
 }
 
 need_stopped() {
     look
     case $(show ActiveState) in inactive | failed) return ;; esac
-    fail "$unit still runs, or another program has started it again" \
-        "stop Puppet, Chef or Ansible on this host during the upgrade, then retry"
+    fail "$unit is still running, or another program has restarted it" \
+        "stop Puppet, Chef or Ansible on this host during the upgrade, then try again"
 }
 
 resume_analyzer() { # if it ran before the installation; newer packages do not have it

@@ -11,7 +11,7 @@ end_verb() { # VERB: it goes on when its request has been cancelled, and would l
 }
 
 tidy() {
-    ! is_running || fail "the installation $key still runs" "wait for its end: installing $key"
+    ! is_running || fail "the installation $key is still running" "wait for it to finish: installing $key"
     for unit in $(list_names "$task" '*.service'); do
         test -e "$task/$unit/settled" || need_complete # on a spare host, no node needs the package
         guard_off

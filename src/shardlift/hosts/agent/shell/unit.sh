@@ -42,16 +42,16 @@ describe_folders() { # set load, user, group, home, product, prefix and conf of 
         test ! -e "$home/bin/$product" && test ! -e "$home/$PREVIOUS/bin/$product" || break
     done
     test "$home" != /usr/share/graylog-datanode || # its unit leaves the engine to a program of Graylog
-        fail "$unit is a Data Node of Graylog, which installs and starts its engine itself" "use --by-hand or --host-command"
+        fail "$unit is a Graylog Data Node, which installs and starts its own engine" "use --by-hand or --host-command"
     test $product != none ||
-        fail "the unit $unit does not say where its engine is" "let ExecStart= name the engine's program in HOME/bin"
+        fail "the unit $unit does not specify the location of its engine" "set ExecStart= to the engine's program in HOME/bin"
     user=${user:-$(test "$load" = masked && echo $product || echo root)} group=${group:-$(id -gn -- "$user")} ||
         fail "the user $user of the unit $unit does not exist" "create the user, or correct User= in the unit"
     test $product = opensearch && prefix=OPENSEARCH || prefix=ES
     conf=$(setting ${prefix}_PATH_CONF)
     test -n "$conf" || { test "$load" = masked && conf=/etc/$product || conf=$home/config; }
     conf=$(readlink -f -- "$conf") && test -d "$conf" ||
-        fail "the configuration folder of $unit does not exist" "correct ${prefix}_PATH_CONF in the unit's environment"
+        fail "the configuration directory of $unit does not exist" "correct ${prefix}_PATH_CONF in the unit's environment"
 }
 
 describe() { # also set kind and format; for that, dpkg reads the lists of all files of the host
@@ -79,7 +79,7 @@ find_engine() {
     if test -z "$jar"; then # a container counts its processes from 1
         inner=$(find /proc -maxdepth 2 -path '/proc/[0-9]*/status' -exec \
             awk -v pid="$pid" '/^NSpid:/ && NF > 2 && $NF == pid { print FILENAME }' {} + 2>/dev/null | head -n 1)
-        test -n "$inner" || fail "no engine runs as process $pid on this host" "check that the node runs on this host"
+        test -n "$inner" || fail "no engine is running as process $pid on this host" "check that the node is running on this host"
         put kind container
         return
     fi

@@ -54,14 +54,14 @@ class ImageDocument(Document):
     """An engine image."""
 
     image_id: str = Field(validation_alias="id", description="Its id")
-    reference: str = Field(description="Its short name", examples=["opensearch:2.19.4"])
+    reference: str = Field(description="Short name", examples=["opensearch:2.19.4"])
     name: str = Field(validation_alias="display_name", description="`{version}_{release}_{MMDD}`")
-    description: str = Field(description="What it holds")
+    description: str = Field(description="Image description")
     engine: str = Field(description="elasticsearch or opensearch")
     version: Text = Field(description="Engine version")
-    java: str = Field(description="Java releases that it runs on", examples=["11-21"])
+    java: str = Field(description="Supported Java versions", examples=["11-21"])
     size_bytes: int = Field(description="Size of the archive")
-    priority: int = Field(description="The higher, the more recommended")
+    priority: int = Field(description="Priority; higher values are more recommended")
     released: date | None = Field(default=None, description="When the vendor built this release; null if unknown")
 
     @classmethod
@@ -73,5 +73,5 @@ class ImageDocument(Document):
 
 
 class ImagePage(BaseModel):
-    total: int = Field(description="How many there are")
+    total: int = Field(description="Total count")
     images: list[ImageDocument] = Field(description="The images, by priority")

@@ -24,13 +24,13 @@ def list_node_names(batches: Sequence[Sequence[NodePlan]]) -> list[list[str]]:
 
 
 class ActionDocument(Document):
-    """A request or a command of a runbook."""
+    """A request or a command in a runbook."""
 
-    node: str = Field(description="The node whose turn it is; empty before the first and after the last one")
+    node: str = Field(description="The current node; empty before the first and after the last one")
     where: str = Field(description="`cluster` for a request to its REST API, `you`, a host, or the load balancer")
     command: str = Field(description="What to send or run")
     until: str = Field(description="What must be true before the next action; may be empty")
-    in_words: bool = Field(description="`command` describes the work, and is nothing to copy")
+    in_words: bool = Field(description="`command` describes the work, and cannot be run as is")
 
 
 class RunbookAnswer(UpgradeResponse):
@@ -43,9 +43,9 @@ class BareFindingDocument(Document):
     rule: str = Field(description="Name of the rule, the same in logs, docs and overrides")
     severity: Literal["block", "warn"] = Field(description="block stops the operation; warn does not")
     subject: str = Field(description="Node, index or cluster that it is about")
-    reason: str = Field(description="What is wrong")
-    evidence: str = Field(description="What was seen")
-    remedy: str = Field(description="What to do about it")
+    reason: str = Field(description="The problem")
+    evidence: str = Field(description="The evidence")
+    remedy: str = Field(description="The remedy")
 
 
 class FindingDocument(BareFindingDocument):
@@ -55,31 +55,32 @@ class FindingDocument(BareFindingDocument):
 
 
 class NativeErrorBody(ErrorBody):
-    """Every error of the native API: the keys of a CSS error, and beside them what a program can act on."""
+    """An error from the native API: the keys of a CSS error, plus machine-readable details."""
 
     error: str | None = Field(default=None, description="Kind of error, such as usage, not_found, refused or busy")
-    message: str | None = Field(default=None, description="What is wrong, without code and remedy")
-    field: str | None = Field(default=None, description="Name of the field that is wrong")
-    value: Any = Field(default=None, description="Its value, as it was understood")
-    remedy: str | None = Field(default=None, description="What to do about it")
-    ok: bool | None = Field(default=None, description="false in the answer to the check of a busy cluster")
+    message: str | None = Field(default=None, description="The problem, without code and remedy")
+    field: str | None = Field(default=None, description="Name of the invalid field")
+    value: Any = Field(default=None, description="Its parsed value")
+    remedy: str | None = Field(default=None, description="The remedy")
+    ok: bool | None = Field(default=None, description="false in the response to a check of a busy cluster")
     findings: list[BareFindingDocument] | None = Field(default=None, description="The findings behind a refusal")
     commands: list[str] | None = Field(default=None, description="The commands and requests in all its remedies")
 
 
 class PlannedNode(Document):
     name: str = Field(description="Node name")
-    from_version: str = Field(description="Version before")
+    from_version: str = Field(description="Version before the task")
     fresh_data: bool = Field(description="Whether it starts on an empty data path")
     drained: bool = Field(description="Whether Shardlift evacuates all its copies before it stops")
     rescued: bool = Field(
-        validation_alias="moves_last_copies", description="Whether only last started copies leave it before it stops"
+        validation_alias="moves_last_copies",
+        description="Whether only unreplicated shards are relocated before it stops",
     )
-    repair: bool = Field(description="Whether it is outside the cluster, and Shardlift brings it back")
+    repair: bool = Field(description="Whether it is out of the cluster, and Shardlift repairs it")
     canary: bool = Field(description="Whether it waits for approval, without shards, before the others follow")
-    to_zone: str | None = Field(description="Zone that it comes back in; null for the one it is in")
+    to_zone: str | None = Field(description="Zone that it rejoins in; null if the zone is unchanged")
     spare: str | None = Field(description="Spare node that joins first; null for none")
-    takes_over: bool = Field(description="Whether it comes back with the data folder of the spare node")
+    takes_over: bool = Field(description="Whether it takes over the spare node's data directory")
     spare_zone: str | None = Field(description="Zone of the temporary master; null if the spare is not one")
 
 
@@ -87,12 +88,12 @@ class PlanDocument(Document):
     """The nodes in the order of their upgrade. Nodes of one batch are upgraded together."""
 
     strategy: str = Field(description="The strategy")
-    image_id: str = Field(description="Image to go to")
+    image_id: str = Field(description="Target image")
     batches: list[list[PlannedNode]] = Field(description="Batches, in order")
     downtime: bool = Field(default=False, description="Whether all nodes stop together")
-    downtime_s: float | None = Field(default=None, description="For how long, as an estimate; null without a downtime")
+    downtime_s: float | None = Field(default=None, description="Estimated downtime; null for a rolling task")
     keeps: str | None = Field(
-        default=None, description="The image to which a rollback can return; null if the hosts keep nothing"
+        default=None, description="The image that a rollback restores; null if no rollback data is saved"
     )
 
 
@@ -106,77 +107,81 @@ class NodeForecastDocument(Document):
     """What happens to the shard copies on one node of the plan."""
 
     name: str = Field(description="Node name")
-    batch: int = Field(description="Which batch it is in, from 1")
+    batch: int = Field(description="Its batch number, starting at 1")
     drained: bool = Field(description="Whether its copies leave it before it stops")
     copies: int = Field(description="Copies that move away")
     size_bytes: int = Field(description="Their size")
-    targets: list[InflowDocument] = Field(description="The nodes that take most of them, at most eight")
-    other_targets: int = Field(description="How many more nodes take some")
-    kept: int = Field(description="Copies that can go nowhere, but have another started copy")
-    held: int = Field(description="Copies that can go nowhere and are started nowhere else: the drain cannot end")
-    dropped: int = Field(description="Copies that the engine gives up meanwhile (auto_expand_replicas)")
-    rebuilt: int = Field(description="Copies that the engine builds again once it is back")
+    targets: list[InflowDocument] = Field(description="The nodes that receive most of them, at most eight")
+    other_targets: int = Field(description="Number of additional nodes that receive some")
+    kept: int = Field(description="Copies that cannot be relocated, but have another started copy")
+    held: int = Field(
+        description="Copies that cannot be relocated and have no other started copy, so the drain cannot finish"
+    )
+    dropped: int = Field(description="Copies that the engine drops while the node is down (auto_expand_replicas)")
+    rebuilt: int = Field(description="Copies that the engine rebuilds after the node rejoins")
     rebuilt_bytes: int = Field(description="Their size")
-    waiting: int = Field(description="In place: copies that wait on its disk for its return")
-    alone: int = Field(description="Those of them that are started nowhere else")
-    canary: bool = Field(description="Whether it is the canary; a check without a plan says it only here")
+    waiting: int = Field(description="In place: copies that stay on its disk")
+    alone: int = Field(description="Those of them that have no other started copy")
+    canary: bool = Field(description="Whether it is the canary; a check without a plan reports it only here")
 
 
 class DecisionDocument(Document):
-    decider: str = Field(description="The engine's word for what objects", examples=["filter"])
+    decider: str = Field(description="Name of the allocation decider", examples=["filter"])
     verdict: str = Field(description="NO")
-    explanation: str = Field(description="Its reason, and for how many nodes it holds")
+    explanation: str = Field(description="Its explanation, and the number of nodes that it applies to")
     node: str | None = Field(description="One of them")
 
 
 class StuckDocument(Document):
-    """Copies of one index on one node that can go nowhere."""
+    """Copies of one index on one node that cannot be relocated."""
 
     index: str = Field(description="Index name")
     node: str = Field(description="Node name")
-    decider: str = Field(description="What is mainly in the way")
-    held: bool = Field(description="Whether they are started nowhere else")
-    copies: int = Field(description="How many")
-    shards: list[int] = Field(description="Numbers of the first of them")
+    decider: str = Field(description="The main obstacle")
+    held: bool = Field(description="Whether they have no other started copy")
+    copies: int = Field(description="Count")
+    shards: list[int] = Field(description="The first shard numbers")
     decisions: list[DecisionDocument] = Field(description="Each decider's objection")
 
 
 class DiskPeakDocument(Document):
     node: str = Field(description="Node name")
-    used_bytes: int = Field(description="The most that its disk holds at any time of the plan")
-    total_bytes: int | None = Field(description="Size of its disk; null when not known")
+    used_bytes: int = Field(description="Peak disk usage during the plan")
+    total_bytes: int | None = Field(description="Disk size; null if unknown")
 
 
 class ForecastDocument(Document):
     """The dry run of the whole plan, node by node."""
 
-    ends: bool = Field(description="Whether each evacuation can end")
-    exhaustive: bool = Field(description="False when too many copies found no place to try every node for each")
-    copies: int = Field(description="Copies that are moved or made again, in all")
-    size_bytes: int = Field(description="What is copied between nodes, in all")
-    waiting: int = Field(description="Copies without a node in the end")
+    ends: bool = Field(description="Whether every evacuation can finish")
+    exhaustive: bool = Field(description="False if too many copies could not be allocated to check every node for each")
+    copies: int = Field(description="Total number of copies that are relocated or rebuilt")
+    size_bytes: int = Field(description="Total bytes copied between nodes")
+    waiting: int = Field(description="Copies that remain unassigned at the end")
     nodes: list[NodeForecastDocument] = Field(description="The nodes, in plan order")
-    stuck: list[StuckDocument] = Field(description="Copies that can go nowhere, those that hold a drain up first")
-    unlisted_held: int = Field(description="Copies not listed that can go nowhere and are started nowhere else")
-    unlisted_kept: int = Field(description="Copies not listed that can go nowhere, but have another started copy")
+    stuck: list[StuckDocument] = Field(
+        description="Copies that cannot be relocated, starting with those that block a drain"
+    )
+    unlisted_held: int = Field(description="Unlisted copies that cannot be relocated and have no other started copy")
+    unlisted_kept: int = Field(description="Unlisted copies that cannot be relocated, but have another started copy")
     peaks: list[DiskPeakDocument] = Field(description="Peak use of each node's disk")
 
 
 class FileChangeDocument(Document):
-    """What a task over SSH would change in a configuration file that belongs to people."""
+    """A change that a task would make to one of your configuration files."""
 
     nodes: list[str] = Field(description="Nodes with this change")
     diff: str = Field(description="The change as a unified diff, without passwords")
     new_host: str | None = Field(
-        default=None, description="The host that gets the file, if the node moves there; null for its present host"
+        default=None, description="The host that receives the file, if the node moves; null for its current host"
     )
 
 
 class LastSnapshotsDocument(Document):
-    """What the cluster could be restored from, once neither a rejection nor a rollback undoes an upgrade."""
+    """What the cluster could be restored from when neither a rejection nor a rollback is possible."""
 
-    indices: int = Field(description="How many indices the cluster has")
-    missing: list[str] | None = Field(description="Those without a complete snapshot; null if nobody knows")
+    indices: int = Field(description="Number of indices in the cluster")
+    missing: list[str] | None = Field(description="Indices without a complete snapshot; null if unknown")
     oldest: str | None = Field(description="The index whose newest snapshot is the oldest; null if unknown")
     oldest_at: Moment | None = Field(description="ISO 8601, UTC; when that snapshot ended")
 
@@ -184,28 +189,35 @@ class LastSnapshotsDocument(Document):
 class CheckAnswer(Document):
     """The result of a check. Nothing was changed."""
 
-    cluster_id: str = Field(description="Cluster id")
-    image_id: str = Field(description="Image to go to")
+    cluster_id: str = Field(description="Cluster ID")
+    image_id: str = Field(description="Target image")
     strategy: str = Field(description="The strategy")
     ok: Annotated[bool, BeforeValidator(operator.not_)] = Field(
         validation_alias="blocking", description="Whether nothing blocks"
     )
-    findings: list[FindingDocument] = Field(description="What the rules have found")
+    findings: list[FindingDocument] = Field(description="The findings of the rules")
     plan: PlanDocument | None = Field(description="The plan; null if a finding blocks")
     forecast: ForecastDocument | None = Field(
         description="The dry run of the plan, also when something blocks; null when there is nothing to do"
     )
+    downtime_forecast: ForecastDocument | None = Field(
+        default=None,
+        validation_alias=AliasPath("with_downtime", "forecast"),
+        description="The dry run of a full-cluster restart, if the cluster is too small for a rolling upgrade",
+    )
     file_changes: list[FileChangeDocument] = Field(
         default=[], description="What the task would change in configuration files; for an upgrade, after a rehearsal"
     )
-    snapshots: LastSnapshotsDocument | None = Field(default=None, description="How old they are; null for a later hop")
+    snapshots: LastSnapshotsDocument | None = Field(
+        default=None, description="Age of the latest snapshots; null for a later hop"
+    )
     read_first: str | None = Field(
         default=None, description="The vendor's page about the new major version; null for none"
     )
-    rules_held: list[str] = Field(default=[], description="Rules that had something to judge, and found nothing")
+    rules_held: list[str] = Field(default=[], description="Rules that applied and passed")
     elected_master: str | None = Field(default=None, description="Name of that node; null if there is none")
     downtime: bool = Field(default=False, description="Whether all nodes would stop together")
-    summary: SummaryDocument | None = Field(default=None, description="The verdict")
+    summary: SummaryDocument | None = Field(default=None, description="The result")
 
 
 def _list_commands(findings: Sequence[Finding]) -> list[str]:
@@ -222,12 +234,12 @@ class HopReportDocument(Document):
     source: str = Field(
         validation_alias=AliasPath("hop", "source"),
         serialization_alias="from",
-        description="What runs before it, engine:version",
+        description="Version before the hop, as engine:version",
     )
     to: str = Field(
-        validation_alias=AliasPath("hop", "image", "reference"), description="What runs after it, engine:version"
+        validation_alias=AliasPath("hop", "image", "reference"), description="Version after the hop, as engine:version"
     )
-    image_id: str = Field(validation_alias=AliasPath("hop", "image", "id"), description="Image to go to")
+    image_id: str = Field(validation_alias=AliasPath("hop", "image", "id"), description="Target image")
     strategy: str = Field(validation_alias=AliasPath("check", "strategy"), description="The strategy for its nodes")
     nodes: Annotated[int | None, BeforeValidator(_node_count)] = Field(
         validation_alias=AliasPath("check", "plan"), description="How many nodes it upgrades; null if a finding blocks"
@@ -269,9 +281,9 @@ class HopReportDocument(Document):
 class UpgradePathReportDocument(Document, UpgradeResponse):
     """A possible upgrade path. Nothing was changed."""
 
-    cluster_id: str = Field(description="Cluster id")
+    cluster_id: str = Field(description="Cluster ID")
     ok: Annotated[bool, BeforeValidator(operator.not_)] = Field(
-        validation_alias="blocking", description="Whether it could begin now"
+        validation_alias="blocking", description="Whether it could start now"
     )
     hops: list[HopReportDocument] = Field(description="In order")
-    summary: SummaryDocument | None = Field(default=None, description="The verdict")
+    summary: SummaryDocument | None = Field(default=None, description="The result")

@@ -19,18 +19,16 @@ from shardlift.server.native.schemas.summaries import NowDocument, SummaryDocume
 class NodeDocument(Document):
     """A node, and its state if the call asks for it."""
 
-    id: str = Field(description="Node id; stays through an upgrade")
-    name: str = Field(description="Node name; stays through an upgrade")
+    id: str = Field(description="Node ID, which an upgrade preserves")
+    name: str = Field(description="Node name, which an upgrade preserves")
     url: str = Field(description="Base URL of its REST API")
     zone: str = Field(description="Zone")
-    roles: list[str] = Field(description="The engine's role words; empty for the engine's default")
+    roles: list[str] = Field(description="Node roles; empty for the engine's default")
     type: str = Field(validation_alias="instance_type", description="ess, ess-cold, ess-client or ess-master")
     image_id: str = Field(description="Image that it should run")
-    version: str | None = Field(
-        default=None, description="Version that the node itself reports; null when it does not answer"
-    )
-    pid: int | None = Field(default=None, description="Its process; null when it does not run")
-    answers: bool | None = Field(default=None, description="Whether its REST API answers; null in lists")
+    version: str | None = Field(default=None, description="Version reported by the node; null if it is not responding")
+    pid: int | None = Field(default=None, description="Process ID; null if it is not running")
+    answers: bool | None = Field(default=None, description="Whether its REST API responds; null in lists")
 
     @classmethod
     def of(cls, node: Node, states: Mapping[str, NodeState] | None) -> Self:
@@ -44,46 +42,46 @@ class NodeDocument(Document):
 class TrafficHookDocument(Document):
     """A traffic hook, without its secrets."""
 
-    kind: Literal["command", "http", "haproxy"] = Field(description="What is called")
+    kind: Literal["command", "http", "haproxy"] = Field(description="Type of hook")
     command: list[str] | None = Field(default=None, description="Program and arguments, for command")
     url: str | None = Field(default=None, description="Method, scheme, host and port, for http")
     headers: list[str] | None = Field(default=None, description="Names of headers, for http")
     socket: str | None = Field(default=None, description="Runtime socket, for haproxy")
     backends: list[str] | None = Field(default=None, description="Backends, for haproxy")
-    types: list[str] = Field(description="Types of nodes that clients are led to")
-    timeout_s: float = Field(description="Bound of one call, seconds")
-    in_flight_timeout_s: float = Field(description="Bound of the wait until nothing is in flight, seconds")
+    types: list[str] = Field(description="Node types that receive client traffic")
+    timeout_s: float = Field(description="Timeout for each call, in seconds")
+    in_flight_timeout_s: float = Field(description="Timeout for in-flight requests, in seconds")
     leftovers: Literal["fail", "go-on"] = Field(description="What the task does if requests are still in flight")
 
 
 class KeptDocument(Document):
-    """What the hosts keep after an upgrade with a downtime, until a rollback or `finalize`."""
+    """The rollback data that the hosts keep after a full-cluster restart, until a rollback or `finalize`."""
 
-    task_id: str = Field(description="That upgrade")
-    image_id: str = Field(description="Image that a rollback returns to")
+    task_id: str = Field(description="The upgrade task")
+    image_id: str = Field(description="Image that a rollback restores")
     release: str = Field(description="The same as engine:version")
     since: Moment = Field(description="ISO 8601, UTC; a rollback loses all writes after this")
-    size_bytes: int = Field(description="Kept data of all nodes; it needs space only as the engine merges its segments")
+    size_bytes: int = Field(
+        description="Size of the rollback data on all nodes; it only takes space as the engine merges segments"
+    )
 
 
 class ClusterDocument(Document):
     """A cluster."""
 
-    cluster_id: str = Field(validation_alias="id", description="Cluster id")
+    cluster_id: str = Field(validation_alias="id", description="Cluster ID")
     project_id: str = Field(description="Project that it belongs to")
     name: str = Field(description="Cluster name")
     status: str = Field(description="200 available, 100 being created, 303 unavailable")
     engine: str = Field(description="elasticsearch or opensearch")
     version: Text = Field(description="Engine version that the cluster should run")
     image_id: str = Field(description="Image that it should run")
-    driver: str = Field(description="Where its nodes live")
+    driver: str = Field(description="Where its nodes run")
     strategy: str = Field(description="The strategy for requests without one")
     busy_with: str | None = Field(description="Kind of the running task; null when idle")
     failed_reason: str | None = Field(description="Why it is not available")
-    kept: KeptDocument | None = Field(default=None, description="Files for a rollback; null if none is possible")
-    traffic_hook: TrafficHookDocument | None = Field(
-        description="How clients are led away from a node; null for not at all"
-    )
+    kept: KeptDocument | None = Field(default=None, description="Rollback data; null if no rollback is possible")
+    traffic_hook: TrafficHookDocument | None = Field(description="The traffic hook; null for none")
     created_at: Moment = Field(description="ISO 8601, UTC")
     updated_at: Moment = Field(description="ISO 8601, UTC")
     nodes: list[NodeDocument] = Field(description="Its nodes")
@@ -91,12 +89,12 @@ class ClusterDocument(Document):
         default=None,
         description="Spare nodes and temporary masters; null in lists",
     )
-    now: NowDocument | None = Field(default=None, description="How it stands, in one line; null without `states`")
+    now: NowDocument | None = Field(default=None, description="One-line status; null without `states`")
     summary: SummaryDocument | None = Field(
-        default=None, description="How it stands; null in lists and without `states`"
+        default=None, description="Status summary; null in lists and without `states`"
     )
     hops_needed: int | None = Field(
-        default=None, description="How many upgrades lead to the image `to`; null without it"
+        default=None, description="Number of upgrades needed to reach the image `to`; null without it"
     )
 
     @classmethod
@@ -111,14 +109,14 @@ class ClusterDocument(Document):
 
 
 class ClusterPage(BaseModel):
-    total: int = Field(description="How many there are in all")
-    clusters: list[ClusterDocument] = Field(description="Those of this page")
+    total: int = Field(description="Total count")
+    clusters: list[ClusterDocument] = Field(description="The items on this page")
 
 
 class SnapshotDocument(Document):
     """One snapshot."""
 
-    snapshot_id: str = Field(validation_alias="id", description="Snapshot id, the same as in the CSS API")
+    snapshot_id: str = Field(validation_alias="id", description="Snapshot ID, the same as in the CSS API")
     name: str = Field(
         validation_alias=AliasPath("seen", "name"), description="Its name, also in the engine's repository `shardlift`"
     )
@@ -126,7 +124,7 @@ class SnapshotDocument(Document):
         validation_alias=AliasPath("seen", "state"),
         description="IN_PROGRESS, SUCCESS, PARTIAL (shards are missing) or FAILED",
     )
-    description: str = Field(description="What its request said about it")
+    description: str = Field(description="Description from the request")
     automatic: bool = Field(description="Whether a policy took it")
     skipped: list[str] = Field(
         default=[],
@@ -138,11 +136,11 @@ class SnapshotDocument(Document):
         description="Whether it may contain files from a rolled-back upgrade, and so does not count as a backup",
     )
     indices: list[str] = Field(validation_alias=AliasPath("seen", "indices"), description="Names of the indices in it")
-    shards: int = Field(validation_alias=AliasPath("seen", "shards"), description="How many shards it should have")
+    shards: int = Field(validation_alias=AliasPath("seen", "shards"), description="Total number of shards")
     failed_shards: int = Field(
-        validation_alias=AliasPath("seen", "failed_shards"), description="How many of them it lacks"
+        validation_alias=AliasPath("seen", "failed_shards"), description="Number of missing shards"
     )
     started_at: Moment | None = Field(validation_alias=AliasPath("seen", "started_at"), description="ISO 8601, UTC")
     ended_at: Moment | None = Field(
-        validation_alias=AliasPath("seen", "ended_at"), description="ISO 8601, UTC; null while it runs"
+        validation_alias=AliasPath("seen", "ended_at"), description="ISO 8601, UTC; null while it is running"
     )

@@ -27,15 +27,13 @@ def _read_gates(value: object) -> object:
 
 
 class GatesBody(BaseModel):
-    """Limits that every node must keep before Shardlift begins the next one. A missing limit does not count."""
+    """Limits that every node must meet before Shardlift starts on the next one. A missing limit is not checked."""
 
     model_config = ConfigDict(extra="forbid")
 
-    search_latency_ms: float | None = Field(default=None, ge=0, description="Mean time of a query of one shard")
+    search_latency_ms: float | None = Field(default=None, ge=0, description="Mean query time per shard")
     write_latency_ms: float | None = Field(default=None, ge=0, description="Mean time of an indexing operation")
-    rejections: int | None = Field(
-        default=None, ge=0, description="Requests that a node has refused between two readings"
-    )
+    rejections: int | None = Field(default=None, ge=0, description="Requests that a node rejected between two readings")
     heap_percent: float | None = Field(default=None, ge=0, le=100, description="Heap used")
     disk_percent: float | None = Field(default=None, ge=0, le=100, description="Disk used")
     on_breach: Literal["wait", "pause", "fail"] = Field(
@@ -55,29 +53,33 @@ def given_gates(body: GatesBody | None) -> dict[str, object]:
 
 
 class PolicyBody(BaseModel):
-    """How a task goes from node to node."""
+    """How a task proceeds from node to node."""
 
     model_config = ConfigDict(extra="forbid")
 
     canary: Truth | None = Field(
         default=None,
-        description="The first node comes back without shards and waits for approval; by default only on adopted "
+        description="The first node rejoins without shards and waits for approval; by default, only on adopted "
         "clusters",
     )
     gates: CheckedGates | None = Field(default=None, description="What must hold before each node; null for no gates")
     windows: list[str] = Field(
         default=[],
         max_length=50,
-        description="When Shardlift may begin nodes, such as `mon-fri 01:00-05:00 Europe/Berlin`; none for always",
+        description="When Shardlift may start on a node, such as `mon-fri 01:00-05:00 Europe/Berlin`; empty for any "
+        "time",
     )
-    by_hand: Truth = Field(default=False, description="A person works on the hosts, and Shardlift does the rest")
+    by_hand: Truth = Field(
+        default=False, description="An operator does the work on the hosts, and Shardlift does the rest"
+    )
     host_command: tuple[str, ...] = Field(
         default=(),
         max_length=50,
-        description="Program and arguments that work on the hosts instead; only for the owner of the home",
+        description="Script and arguments that do the work on the hosts instead; only for the owner of the state "
+        "directory",
     )
     downtime: Truth = Field(
-        default=False, description="All nodes stop together, without a canary; only for an upgrade or a restart"
+        default=False, description="Do a full-cluster restart, without a canary; only for an upgrade or a restart"
     )
 
     @cached_property
@@ -87,7 +89,7 @@ class PolicyBody(BaseModel):
 
 
 class PolicyChangeBody(BaseModel):
-    """A change of a task's policy. Missing and null fields stay as they are."""
+    """A change to a task's policy. Missing and null fields are unchanged."""
 
     model_config = ConfigDict(extra="forbid")
 
@@ -118,19 +120,21 @@ class UpgradeBody(BaseModel):
 
     model_config = ConfigDict(extra="allow")
 
-    image: ImageRef = Field(description="Image to go to: `opensearch:3.4.0` or an image id")
-    strategy: Strategy | None = Field(default=None, description="The strategy; that of the cluster by default")
-    upgrade_type: UpgradeType | None = Field(default=None, description="Refuse an image that is another kind of hop")
+    image: ImageRef = Field(description="Target image: `opensearch:3.4.0` or an image ID")
+    strategy: Strategy | None = Field(default=None, description="The strategy; defaults to the cluster's")
+    upgrade_type: UpgradeType | None = Field(
+        default=None, description="Refuse an image that is a different upgrade type"
+    )
     backup_check: Truth = Field(default=False, description="Refuse unless every index is in a successful snapshot")
     load_check: Truth = Field(default=False, description="Refuse while the nodes are under load")
-    snapshot: Truth = Field(default=False, description="Take a snapshot first; only `route` and `groups` begin this")
+    snapshot: Truth = Field(default=False, description="Take a snapshot first; only supported by `route` and `groups`")
     batch_size: int = Field(
         default=1, ge=1, le=1000, strict=True, description="Nodes that Shardlift upgrades at the same time"
     )
     policy: PolicyBody = Field(default_factory=PolicyBody, description="Canary, gates and maintenance windows")
     rehearse: Truth | None = Field(
         default=None,
-        description="First start a copy of each node on its host, with the image. By default, only an upgrade does",
+        description="First start a sandboxed copy of each node with the image. By default, only for an upgrade",
     )
 
     @model_validator(mode="after")
@@ -148,4 +152,4 @@ class UpgradeBody(BaseModel):
 class CheckBody(UpgradeBody):
     """The check of an upgrade. Unknown fields are handled as for an upgrade."""
 
-    image: ImageRef = Field(default="", description="Image to go to; by default the newest that one hop reaches")
+    image: ImageRef = Field(default="", description="Target image; by default, the latest version within one hop")

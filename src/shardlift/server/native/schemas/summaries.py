@@ -15,67 +15,67 @@ StateName = Annotated[
     BeforeValidator(lambda state: state.name.lower() if isinstance(state, State) else state),
     Field(description=f"The most urgent first: {', '.join(state.name.lower() for state in State)}"),
 ]
-PHASES = f"Where Shardlift's work is: {', '.join(Phase)}"
+PHASES = f"Phase of the task: {', '.join(Phase)}"
 
 
 class OfferDocument(Document):
     """Something that an operator can request from Shardlift."""
 
     kind: Text = Field(description=f"One of {', '.join(ActionKind)}")
-    label: Text = Field(description="Its name for people")
-    command: Text = Field(description="The command that does it; empty if only the page can")
+    label: Text = Field(description="Human-readable label")
+    command: Text = Field(description="The equivalent command; empty if it is only available in the web UI")
     main: bool = Field(description="Whether it is the next step")
 
 
 class NextStepDocument(Document):
     title: Text = Field(description="What an operator must do")
-    text: Text = Field(description="More about it; may be empty")
+    text: Text = Field(description="Details; may be empty")
     command: Text = Field(description="A command or a request to copy; may be empty")
     commands: list[Text] = Field(description="The commands and requests that are part of `text`")
-    actions: list[OfferDocument] = Field(description="What Shardlift can do for it")
-    rule: str = Field(description="In the verdict of a check: the rule whose finding it is; else empty")
+    actions: list[OfferDocument] = Field(description="Actions that Shardlift offers for this step")
+    rule: str = Field(description="In a check result: the rule that produced this step; otherwise empty")
 
 
 class FactDocument(Document):
-    label: Text = Field(description="The question", examples=["Are users affected?"])
-    answer: Text = Field(description="Its answer")
+    label: Text = Field(description="The label", examples=["Client impact"])
+    answer: Text = Field(description="The value")
     why: Text = Field(description="The reason; may be empty")
 
 
 class SummaryDocument(Document):
-    """How a cluster, a task or a check stands. Its texts are plain, are for people, and may change."""
+    """The status of a cluster, a task or a check. Its texts are plain, human-readable, and may change."""
 
     state: StateName
-    sentence: Text = Field(description="The result in one sentence, without its full stop")
-    detail: Text = Field(description="Further sentences; may be empty")
-    facts: list[FactDocument] = Field(description="What people ask first")
+    sentence: Text = Field(description="The result in one sentence, without the final period")
+    detail: Text = Field(description="Additional sentences; may be empty")
+    facts: list[FactDocument] = Field(description="Key facts")
     commands: list[Text] = Field(description="What an operator must run on a host now")
     steps: list[NextStepDocument] = Field(description="What an operator must do, in order")
-    actions: list[OfferDocument] = Field(description="What an operator can request besides")
+    actions: list[OfferDocument] = Field(description="Other actions that an operator can request")
     detail_commands: list[Text] = Field(description="The commands that are part of `detail`")
     way_back: list[NextStepDocument] = Field(
-        default=[], description="While the hosts keep files for a rollback: the ways to end that"
+        default=[], description="While the hosts have rollback data: the options to finalize or roll back"
     )
 
 
 class LiveDocument(Document):
-    """What `--watch` shows around a summary. Its texts are for people, may change, and may be empty."""
+    """What `--watch` shows in addition to a summary. Its texts are human-readable, may change, and may be empty."""
 
     title: Text = Field(description="What the task does", examples=["upgrade to OpenSearch 3.8.0"])
-    version: Text = Field(description="The version that an upgrade leads to")
+    version: Text = Field(description="The target version of an upgrade")
     health: Text = Field(description="The health of the cluster, with its reason")
-    clients: Text = Field(description="What clients notice")
+    clients: Text = Field(description="Client impact")
     releases: Text = Field(description="Which nodes run which version, if they differ")
-    result: Text = Field(description="A success in one sentence, without its full stop")
-    notes: Text = Field(description="At the end: what `fail_message` says besides the cause")
+    result: Text = Field(description="A success in one sentence, without the final period")
+    notes: Text = Field(description="At the end: the parts of `fail_message` other than the cause")
 
 
 class NowDocument(Document):
     """A cluster in one line of a list."""
 
     state: StateName
-    urgency: int = Field(description="Its place in a list: the lower, the earlier")
+    urgency: int = Field(description="Sort key; lower values come first")
     phase: Text = Field(description=PHASES)
-    text: Text = Field(description="The line for people")
+    text: Text = Field(description="Human-readable status line")
     away_nodes: list[str] = Field(description="Nodes that a running task has taken out of the cluster")
-    down_nodes: list[str] = Field(description="Nodes that the cluster misses, although no task has them in work")
+    down_nodes: list[str] = Field(description="Nodes that are missing from the cluster, and not because of a task")

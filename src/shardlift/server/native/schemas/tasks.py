@@ -47,30 +47,30 @@ def _node_status(rows: Sequence[StepRow]) -> StepStatus:
 
 
 class ActivityDocument(Document):
-    """One piece of work on the host of a node."""
+    """One activity on a node's host."""
 
     node: str = Field(description="Node name")
-    what: str = Field(description="What its host does", examples=["gets opensearch:3.4.0"])
-    took_s: float = Field(description="Seconds so far, or in all")
-    ended: bool = Field(description="Whether it has ended, well or not")
+    what: str = Field(description="What the host is doing", examples=["downloading opensearch:3.4.0"])
+    took_s: float = Field(description="Elapsed seconds")
+    ended: bool = Field(description="Whether it has ended, successfully or not")
 
 
 class ActivityList(Document):
-    activities: list[ActivityDocument] = Field(description="In the order in which they began")
+    activities: list[ActivityDocument] = Field(description="In start order")
 
 
 class PolicyDocument(Document):
-    """How a task goes from node to node."""
+    """How a task proceeds from node to node."""
 
     canary: bool = Field(description="Whether its first node waits for approval")
     gates: Annotated[dict[str, int | float | str] | None, BeforeValidator(_gates)] = Field(
         description="Limits by name, `on_breach` and `wait_timeout_s`; null for none"
     )
-    windows: list[Text] = Field(description="When Shardlift may begin nodes; none for always")
-    by_hand: bool = Field(description="Whether an operator works on the hosts")
-    host_command: list[str] = Field(description="Program and arguments that work on the hosts; none for no program")
-    script: str = Field(default="", description="What each host runs while its node is away; empty for nothing")
-    reboot: bool = Field(default=False, description="Whether each host reboots while its node is away")
+    windows: list[Text] = Field(description="When Shardlift may start on a node; empty for any time")
+    by_hand: bool = Field(description="Whether an operator does the work on the hosts")
+    host_command: list[str] = Field(description="Script and arguments that do the work on the hosts; empty for none")
+    script: str = Field(default="", description="Script that each host runs while its node is stopped; empty for none")
+    reboot: bool = Field(default=False, description="Whether each host reboots while its node is stopped")
     downtime: bool = Field(default=False, description="Whether all nodes stop together")
 
 
@@ -81,10 +81,10 @@ class StepDocument(Document):
     order: int = Field(description="0 to 12")
     name: str = Field(description="Name of the sub-step")
     status: Literal["WAITING", "RUNNING", "SUCCESS", "FAILED"] = Field(description="State of the sub-step")
-    begin: Moment | None = Field(description="ISO 8601, UTC; null before it begins")
+    begin: Moment | None = Field(description="ISO 8601, UTC; null until it starts")
     end: Moment | None = Field(description="ISO 8601, UTC; null before it ends")
     desc: str = Field(description="What it does, or did")
-    attempts: int = Field(description="How often it has begun")
+    attempts: int = Field(description="Number of attempts")
     evidence: dict[str, Any] = Field(description="Evidence: findings, the last lines of the engine's log")
     progress: dict[str, Any] = Field(
         description="While it runs: what it waits for (waiting_for, kind), shards_left, bytes_left, "
@@ -94,21 +94,21 @@ class StepDocument(Document):
 
 
 class WaitDocument(Document):
-    """Why a task or an upgrade path waits, and what a person can do about it."""
+    """Why a task or an upgrade path is waiting, and what an operator can do about it."""
 
     kind: str = Field(description=f"One of {', '.join(WaitKind)}")
-    reason: str = Field(description='What it waits for; continues the sentence "It waits for ..."')
+    reason: str = Field(description='What it is waiting for; continues the sentence "Waiting for ..."')
     until: Moment | None = Field(
-        description="ISO 8601, UTC; when it ends by itself, or Shardlift tries again; null if unknown"
+        description="ISO 8601, UTC; when the wait ends automatically, or Shardlift retries; null if unknown"
     )
-    evidence: dict[str, Any] = Field(description="What Shardlift saw, and the names that the actions need")
+    evidence: dict[str, Any] = Field(description="The evidence, and the names that the actions need")
     actions: list[str] = Field(description=f"What an operator can do to end the wait: {', '.join(WaitAction)}")
 
 
 class TaskHead(Document):
-    """A task without what grows with its nodes."""
+    """A task without its per-node details."""
 
-    task_id: str = Field(validation_alias="id", description="Task id")
+    task_id: str = Field(validation_alias="id", description="Task ID")
     cluster_id: str = Field(description="Cluster that it acts on")
     kind: str = Field(description=f"One of {', '.join(TaskKind)}")
     undoes: str | None = Field(
@@ -119,44 +119,46 @@ class TaskHead(Document):
     automatic: bool = Field(
         default=False,
         validation_alias=AliasPath("plan", "automatic"),
-        description="Whether Shardlift has begun this rollback by itself, because it loses no write",
+        description="Whether Shardlift started this rollback automatically, because it loses no writes",
     )
     status: Literal["RUNNING", "SUCCESS", "FAILED", "PARTIAL_FAILED"] = Field(description="Task status")
     aborting: bool = Field(description="Whether an operator has aborted it")
-    image_id: str = Field(description="Image to go to")
+    image_id: str = Field(description="Target image")
     strategy: str = Field(description="The strategy")
     created_at: Moment = Field(description="ISO 8601, UTC")
-    ended_at: Moment | None = Field(description="ISO 8601, UTC; null while it runs")
-    execute_times: int = Field(description="1, and one more for each retry")
-    revision: int = Field(description="Grows with each change; what `after_revision` takes")
-    nodes_total: Count = Field(validation_alias="total", description="How many nodes it is about")
-    nodes_completed: Count = Field(validation_alias="completed", description="How many of them are done")
+    ended_at: Moment | None = Field(description="ISO 8601, UTC; null while it is running")
+    execute_times: int = Field(description="Number of executions: 1, plus one for each retry")
+    revision: int = Field(description="Increases with each change; use it for `after_revision`")
+    nodes_total: Count = Field(validation_alias="total", description="Number of nodes in the task")
+    nodes_completed: Count = Field(validation_alias="completed", description="Number of completed nodes")
     current_nodes: list[str] = Field(
         validation_alias="current", description="Nodes being worked on, or where it failed"
     )
     phase: str = Field(default="", description=PHASES)
     away_nodes: dict[str, str] = Field(
         default={},
-        description="Nodes that it has not brought back yet: repair (down before the task), "
-        "due (may still run), stopped or joining",
+        description="Nodes that have not rejoined yet: repair (down before the task), due (may still be running), "
+        "stopped or joining",
     )
     bytes_moved: int = Field(description="Shard data sent between nodes so far")
-    eta_s: int | None = Field(default=None, description="ETA: seconds of work left, by the speed so far; null at first")
-    eta_low_s: int | None = Field(default=None, description="Lower end of the range that holds four times out of five")
+    eta_s: int | None = Field(
+        default=None, description="Estimated seconds remaining, based on the speed so far; null at first"
+    )
+    eta_low_s: int | None = Field(default=None, description="Lower end of the 80% range")
     eta_high_s: int | None = Field(default=None, description="Upper end of that range")
-    waits: WaitDocument | None = Field(description="What it waits for; null for nothing")
+    waits: WaitDocument | None = Field(description="What it is waiting for; null if it is not waiting")
     blocked_by: str | None = Field(description="`waits` as a text, with the commands for its actions")
     paused: bool = Field(description="Whether it pauses before the next node")
     at_rest: bool = Field(description="Whether it is idle between two nodes")
-    approved: bool = Field(description="Whether its canary may take shards")
+    approved: bool = Field(description="Whether its canary can receive shards")
     warnings: list[Text] = Field(default=[], description="Nodes that lost their data, and risks for a recovery")
     findings: list[FindingDocument] = Field(
         default=[], validation_alias=AliasPath("plan", "findings"), description="The warnings of its initial check"
     )
     rejected: bool = Field(description="Whether an operator has rejected its canary")
-    waiting_for: str | None = Field(description="Why it waits between two nodes, and what to do; null for no reason")
+    waiting_for: str | None = Field(description="Why it is waiting between two nodes, and what to do; otherwise null")
     hold_until: Moment | None = Field(description="ISO 8601, UTC; when its maintenance window opens; null for none")
-    queue_position: int | None = Field(description="Place among tasks that wait for their turn; null when it has it")
+    queue_position: int | None = Field(description="Position in the queue; null if it is not queued")
     policy: PolicyDocument = Field(description="Its canary, gates and maintenance windows")
     fail_message: str | None = Field(description="Why it failed")
 
@@ -182,7 +184,7 @@ class TaskDocument(TaskHead):
         description="Names of the nodes, batch by batch, in plan order",
     )
     steps: list[StepDocument] = Field(description="13 sub-steps of each node, in plan order")
-    summary: SummaryDocument | None = Field(default=None, description="How it stands; null unless the call asks for it")
+    summary: SummaryDocument | None = Field(default=None, description="Status summary; null unless requested")
     live: LiveDocument | None = Field(default=None, description="What `--watch` adds; null without `summary`")
     cluster_name: str | None = Field(default=None, description="Name of its cluster; null without `summary`")
     undone_by: str | None = Field(
@@ -190,8 +192,8 @@ class TaskDocument(TaskHead):
     )
     ref: str | None = Field(
         default=None,
-        description="What names it in a command now: its cluster's name if that means this task, else its id; "
-        "null without `summary`",
+        description="How to refer to it in a command: its cluster's name if that selects this task, otherwise its "
+        "ID; null without `summary`",
     )
 
     @classmethod
@@ -202,11 +204,11 @@ class TaskDocument(TaskHead):
 
 
 class HopPlace(BaseModel):
-    """Where a task is on an upgrade path."""
+    """A task's position on an upgrade path."""
 
-    route_id: str = Field(description="Id of the upgrade path")
-    hop: int = Field(description="Which hop it is, from 1")
-    hops_total: int = Field(description="How many there are")
+    route_id: str = Field(description="ID of the upgrade path")
+    hop: int = Field(description="Hop number, starting at 1")
+    hops_total: int = Field(description="Total count")
 
 
 class ListedTask(TaskDocument):
@@ -228,9 +230,9 @@ class TaskNodeDocument(Document):
     """One node of a task."""
 
     name: str = Field(description="Node name")
-    batch: int = Field(description="Which batch it is in, from 1")
-    status: Literal["WAITING", "RUNNING", "SUCCESS", "FAILED"] = Field(description="What its sub-steps add up to")
-    begin: Moment | None = Field(description="ISO 8601, UTC; null before it begins")
+    batch: int = Field(description="Its batch number, starting at 1")
+    status: Literal["WAITING", "RUNNING", "SUCCESS", "FAILED"] = Field(description="Overall status of its sub-steps")
+    begin: Moment | None = Field(description="ISO 8601, UTC; null until it starts")
     end: Moment | None = Field(description="ISO 8601, UTC; null before it is done")
     steps: list[StepDocument] = Field(description="Its 13 sub-steps")
 
@@ -253,43 +255,43 @@ class TaskNodeDocument(Document):
 
 
 class TaskNodePage(BaseModel):
-    total: int = Field(description="How many there are in all")
-    nodes: list[TaskNodeDocument] = Field(description="Those of this page, in plan order")
+    total: int = Field(description="Total count")
+    nodes: list[TaskNodeDocument] = Field(description="The items on this page, in plan order")
 
 
 class TaskPage(BaseModel):
-    total: int = Field(description="How many there are in all")
-    tasks: list[ListedTask] = Field(description="Those of this page, newest first")
+    total: int = Field(description="Total count")
+    tasks: list[ListedTask] = Field(description="The items on this page, newest first")
 
 
 class HopDocument(Document):
     """One hop of an upgrade path."""
 
-    to: str | None = Field(default=None, description="engine:version; null when the image has left the catalogue")
-    image_id: str = Field(description="Image to go to")
-    task_id: str | None = Field(description="Its task; null before it has begun")
+    to: str | None = Field(default=None, description="engine:version; null if the image is no longer in the catalog")
+    image_id: str = Field(description="Target image")
+    task_id: str | None = Field(description="Its task; null until it has started")
     status: str = Field(default="WAITING", description="WAITING, or its task's status")
 
 
 class UpgradePathDocument(Document):
-    """An upgrade path that has begun."""
+    """An upgrade path that has started."""
 
-    route_id: str = Field(validation_alias="id", description="Id of the upgrade path")
-    cluster_id: str = Field(description="Cluster id")
-    status: str = Field(description="RUNNING also while it waits; SUCCESS; ABORTED")
-    hop: int = Field(validation_alias="begun", description="How many hops have begun")
-    hops_total: Count = Field(validation_alias=AliasPath("hops"), description="How many there are")
+    route_id: str = Field(validation_alias="id", description="ID of the upgrade path")
+    cluster_id: str = Field(description="Cluster ID")
+    status: str = Field(description="RUNNING (also while waiting), SUCCESS or ABORTED")
+    hop: int = Field(validation_alias="begun", description="Number of hops that have started")
+    hops_total: Count = Field(validation_alias=AliasPath("hops"), description="Total count")
     strategy: str | None = Field(description="The strategy for its nodes; null for that of the cluster")
     reindex: bool = Field(description="Whether Shardlift rebuilds indices that are too old, between two hops")
     snapshot: bool = Field(description="Whether Shardlift takes a snapshot before the first hop")
-    group_id: str | None = Field(description="Id of its group; null if it began at once, and alone")
-    waits: WaitDocument | None = Field(description="Why it waits; null while it continues")
+    group_id: str | None = Field(description="ID of its group; null if it started immediately and on its own")
+    waits: WaitDocument | None = Field(description="Why it is waiting; null if it is not")
     waiting_for: str | None = Field(description="`waits` as a text, with the commands for its actions")
     look_at: Moment | None = Field(description="ISO 8601, UTC; when Shardlift tries the next hop again")
     created_at: Moment = Field(description="ISO 8601, UTC")
     ended_at: Moment | None = Field(description="ISO 8601, UTC; null while it is RUNNING")
     hops: list[HopDocument] = Field(description="In order")
-    summary: SummaryDocument | None = Field(default=None, description="How its cluster stands; null unless asked for")
+    summary: SummaryDocument | None = Field(default=None, description="Cluster status summary; null unless requested")
     live: LiveDocument | None = Field(default=None, description="What `--watch` adds; null without `summary`")
 
     @classmethod

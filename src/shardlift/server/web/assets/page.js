@@ -29,7 +29,7 @@ function localTimes(root) {
 function warnIfSilent() {
   const silent = Math.floor((Date.now() - heardAt) / 1000);
   const stale = silent * 1000 > SILENT_MS;
-  const text = `No connection for ${silent < 120 ? "some seconds" : `${Math.floor(silent / 60)} minutes`}. This page is old.`;
+  const text = `No connection for ${silent < 120 ? "a few seconds" : `${Math.floor(silent / 60)} minutes`}. This page is old.`;
   document.body.classList.toggle("stale", stale);
   if (stale && connection.textContent !== text) connection.textContent = text;
   connection.hidden = !stale;

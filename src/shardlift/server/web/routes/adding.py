@@ -101,16 +101,18 @@ def _form(visit: Visitor) -> Form:
 def _access(form: Form) -> Access:
     """Return how to reach the cluster. Raises UsageError that names the field."""
     if "@" in form["url"]:
-        raise UsageError("the address has a login", field="url", remedy="put user and password into their fields")
+        raise UsageError(
+            "the URL contains credentials", field="url", remedy="enter the username and password in their own fields"
+        )
     if form["user"] and form["token"]:
-        raise UsageError("a user and a key are different logins", field="token", remedy="give one of them")
+        raise UsageError("a username and a key cannot be combined", field="token", remedy="enter only one of them")
     if not (form["token"].isascii() and form["token"].isprintable()):
-        raise UsageError("it has characters that no key has", field="token", remedy="paste only the key")
+        raise UsageError("it contains invalid characters", field="token", remedy="paste only the key")
     basic = base64.b64encode(f"{form['user']}:{form.values.get('password', '')}".encode()).decode()
     token = f"{'Bearer' if form['kind'] == 'bearer' else 'ApiKey'} {form['token'].rpartition(' ')[2]}"
     urls = _parsed(form, "url", addresses.cluster_urls) or ()
     if not urls and not form["compose"]:
-        raise UsageError("the address is missing", field="url", remedy="give one such as https://node-1:9200")
+        raise UsageError("the URL is missing", field="url", remedy="enter a URL such as https://node-1:9200")
     access = Access(
         urls,
         authorization=f"Basic {basic}" if form["user"] else token if form["token"] else None,
@@ -121,7 +123,7 @@ def _access(form: Form) -> Access:
     project = ComposeProject(form["compose"], form["docker_host"]) if form["compose"] else None
     here = form["here"] == "yes" and project is None
     if here and form["ssh"] == "yes":
-        raise UsageError("the nodes are either on this machine or behind SSH", field="here", remedy="tick one of them")
+        raise UsageError("local access and SSH cannot be combined", field="here", remedy="select only one of them")
     login = SshLogin(form["ssh_user"] or None, form.values.get("sudo_password") or None)
     return with_hosts(access, login if project or here or form["ssh"] == "yes" else None, here=here, project=project)
 
@@ -132,7 +134,9 @@ def _parsed(form: Form, name: str, parse: Callable[[str], T]) -> T | None:
     except WrongValueError as error:
         raise wrong_value(error, name, None) from None
     except ValueError as error:
-        raise UsageError(f"this is no usable certificate: {error}", field=name, remedy="give a PEM file") from None
+        raise UsageError(
+            f"this is not a usable certificate: {error}", field=name, remedy="provide a PEM file"
+        ) from None
 
 
 @router.post("/add/checks")
@@ -163,16 +167,16 @@ async def check_by_url(visit: Visit) -> HTMLResponse:
             None,
         )
         if goal is None:
-            newest = text(
-                "{} runs {}, the newest release that Shardlift knows", name, release(cluster.engine, cluster.version)
-            )
+            newest = text("{} runs {}, the latest known release", name, release(cluster.engine, cluster.version))
             return first_visit(visit, form, summary=Summary(State.OK, newest), to_know=())
         report = await check_existing(access, goal, strategy=Strategy.AUTO)
     except ShardliftError as error:
         form.refuse(visit, error, *_FIELDS)
         return first_visit(visit, form)
     summary = of_check.existing_verdict(report)
-    summary = replace(summary, detail=joined((summary.detail, "Shardlift has stored nothing. Add it below to go on.")))
+    summary = replace(
+        summary, detail=joined((summary.detail, "Nothing was stored. Add the cluster below to continue."))
+    )
     return first_visit(visit, form, summary=summary, to_know=of_check.to_know(cluster, report.check.findings))
 
 
@@ -183,11 +187,11 @@ async def adopt(visit: Visit) -> Response:
     try:
         access = _access(form)
         if not form["name"]:
-            raise UsageError("the name is missing", field="name", remedy="say what the cluster is called here")
+            raise UsageError("the name is missing", field="name", remedy="enter a name for the cluster")
         meant = form["replace"] == "yes" and form["known"] == form["name"]
         adopted = await service.adopt(await _project(visit), form["name"], access, replaces=meant)
     except OtherClusterError as error:
-        error.remedy = f"choose another name, such as {error.free}"
+        error.remedy = f"choose a different name, such as {error.free}"
         form.values = {**form.values, "known": form["name"], "replace": ""}
         form.refuse(visit, error, *_FIELDS)
         return first_visit(visit, form)
@@ -215,7 +219,5 @@ async def begin_simulation(visit: Visit) -> Response:
     name = next(one for at in itertools.count(1) if (one := f"trial-{at}".removesuffix("-1")) not in taken)
     nodes = (NodeGroup(InstanceType.ESS, _TRIAL_NODES),)
     request = CreateCluster(project_id, name, _TRIAL_IMAGE, nodes, ("a", "b", "c"), "sim", simulation=_TRIAL)
-    job = Job(
-        "Shardlift starts a simulated cluster", "/add", lambda one: f"/clusters/{one.cluster_id}/upgrade?canary=yes"
-    )
+    job = Job("Starting a simulated cluster", "/add", lambda one: f"/clusters/{one.cluster_id}/upgrade?canary=yes")
     return await follow(visit, service.begin_create(request), job)

@@ -93,18 +93,18 @@ async def start_nodes(visit: Visit, name: str, node: str = "") -> Response:
     await service.repairs.start_nodes(cluster, names)
 
     async def work(progress: Progress) -> None:
-        progress.stage("It waits until the cluster has them again")
+        progress.stage("Waiting for them to rejoin the cluster")
         for _ in range(int(_JOIN_S / _JOIN_PAUSE_S)):
             if {*names} <= {one.name for one in (await service.monitor.read(cluster, fresh_s=_JOIN_PAUSE_S)).nodes}:
                 return
             await service.clock.sleep(_JOIN_PAUSE_S)
         raise ShardliftError(
-            f"not all have joined within {_JOIN_S:.0f} s", remedy="see the log of the engine on the host"
+            f"some nodes did not join within {_JOIN_S:.0f} s", remedy="check the engine log on the host"
         )
 
     here = f"/clusters/{cluster.id}"
     operation = service.operations.begin("node.start", cluster.name, work)
-    return await follow(visit, operation, Job(f"Nodes of {cluster.name} start", here, lambda _: here))
+    return await follow(visit, operation, Job(f"Starting nodes of {cluster.name}", here, lambda _: here))
 
 
 @router.post("/clusters/{name}/allocation")
@@ -162,7 +162,7 @@ async def _snapshots(
 
     key = "snapshots", cluster.id, visit.request.app.state.renderings.changed_s  # a new one appears at once
     asked = await visit.service.monitor.kept(key, ask, FRESH_S)
-    found, standing, problem = asked or ((), (), "Shardlift is asking the cluster")
+    found, standing, problem = asked or ((), (), "Querying the cluster")
     others = (await visit.service.clusters(cluster.project_id)).items
     finished = [one for one in standing if one.status is RestoreStatus.SUCCESS]
     return shown(
@@ -240,7 +240,7 @@ async def rebuild(visit: Visit, name: str, image: str = "") -> Response:
     operation = await visit.service.rebuilder.begin(cluster, target)
     here = f"/clusters/{cluster.id}"
     job = Job(
-        f"{cluster.name} rebuilds its old indices",
+        f"Rebuilding the old indices of {cluster.name}",
         f"{here}/rebuild?{then}",
         lambda _: f"{here}/upgrade?{then}",
         cluster.id,
@@ -271,7 +271,7 @@ async def remove(visit: Visit, name: str) -> Response:
     try:
         form.require_name(cluster.name)
         if created:
-            job = Job(f"Shardlift deletes {cluster.name}", f"/clusters/{cluster.id}", lambda _: "/")
+            job = Job(f"Deleting {cluster.name}", f"/clusters/{cluster.id}", lambda _: "/")
             return await follow(visit, await visit.service.begin_delete(cluster), job)
         await visit.service.forget(cluster)
     except ShardliftError as error:

@@ -85,13 +85,15 @@ async def sign_in(request: Request) -> Response:
     there = local(form.get("next", ""))
     ours = proof and secrets.compare_digest(form.get("proof", "").encode(), proof.encode())
     if not ours and "origin" in request.headers:  # each browser sends it with a form, and a script does not
-        return _sign_in_page(request, there, "This form was too old, or from another site. Paste the token here.", 403)
+        return _sign_in_page(
+            request, there, "This form has expired, or came from a different site. Paste the token here.", 403
+        )
     try:
         key = await key_of_token(service, request, form.get("token", "").strip())
     except ApiError as error:
         if isinstance(error, ThrottledError):
             raise
-        problem = "This token is not known. `shardlift credentials` shows the right one."
+        problem = "Unknown token. `shardlift credentials` shows the correct one."
         return _sign_in_page(request, there, problem, 401)
     identify(level_of(key))
     named = next((one.name or one.project for one in await service.keys.list(key.project_id) if one.ak == key.ak), "")

@@ -43,7 +43,7 @@ async def _ticked(visit: Visitor) -> list[Cluster]:
     ids = {name.removeprefix(_TICK) for name in visit.form if name.startswith(_TICK)}
     clusters = [one for one in (await visit.service.clusters(visit.person.project_id)).items if one.id in ids]
     if not clusters:
-        raise UsageError("no cluster is ticked", remedy="tick at least one")
+        raise UsageError("no cluster is selected", remedy="select at least one")
     return sorted(clusters, key=lambda one: one.name)
 
 
@@ -55,11 +55,11 @@ def _in_order(clusters: Sequence[Cluster], form: Form) -> list[Cluster]:
     for one in clusters:
         typed = form[f"{_PLACE}{one.id}"].removesuffix(".")
         if not typed.isdecimal() or len(typed) > _DIGITS_MAX:
-            raise UsageError(f"{typed!r} is no place in the order, for {one.name}", remedy="give a number such as 1")
+            raise UsageError(f"{typed!r} is not a valid position for {one.name}", remedy="enter a number such as 1")
         if (other := places.setdefault(int(typed), one)) is not one:
             raise UsageError(
-                f"both {other.name} and {one.name} have the place {typed}",
-                remedy="give each its own number; the lowest goes first",
+                f"both {other.name} and {one.name} have position {typed}",
+                remedy="give each a different number; the lowest goes first",
             )
     return [places[place] for place in sorted(places)]
 
@@ -73,18 +73,18 @@ async def check_group(visit: Visit) -> Response:
 
     async def work(progress: Progress) -> None:
         result.clusters = await service.groups.check(
-            requests, tell=lambda number: progress.stage(f"{number} of {len(clusters)} are checked")
+            requests, tell=lambda number: progress.stage(f"Checked {number} of {len(clusters)}")
         )
 
     operation = service.operations.begin("group.check", f"{len(clusters)} clusters", work)
-    job = Job("Shardlift checks these clusters", "/?group=version", lambda one: f"/groups/{one.id}", result=result)
+    job = Job("Checking these clusters", "/?group=version", lambda one: f"/groups/{one.id}", result=result)
     return await follow(visit, operation, job)
 
 
 def _result(visit: Visitor, operation_id: str) -> GroupCheck:
     result = job_of(visit, operation_id).result
     if not isinstance(result, GroupCheck) or not result.clusters:
-        raise NotFoundError("this is no finished check of a group", remedy="check the group again")
+        raise NotFoundError("this is not a completed group check", remedy="check the group again")
     return result
 
 
@@ -131,7 +131,7 @@ async def show_group(visit: Visit, operation_id: str) -> Response:
 async def begin_group(visit: Visit, operation_id: str) -> Response:
     """Let the ticked clusters begin one after the other."""
     if await _has_begun(visit, operation_id):
-        raise UsageError("this group has begun already", remedy="go back and reload the page, to see how far it is")
+        raise UsageError("this group has already started", remedy="go back and reload the page to see its progress")
     result, form = _result(visit, operation_id), Form(visit.form)
     given = {**visit.form, "image": result.image.id, "chosen": "yes", "downtime": ""}
     try:

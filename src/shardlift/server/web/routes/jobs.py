@@ -53,13 +53,13 @@ async def start_task(visit: Visitor, cluster: Cluster, back: str, start: Callabl
         return done(visit, f"/tasks/{(await start()).id}")
 
     async def work(progress: Progress) -> None:
-        progress.stage("Shardlift prepares the hosts. No node stops before all of them are ready")
+        progress.stage("Preparing the hosts. No node stops until all of them are ready")
         started.append(await start())
         if (act := current_act()) is not None:  # the request had its answer before there was a task
             await service.audit.record(act, ACCEPTED)
 
     note("hosts.prepare", project_id=cluster.project_id, cluster_id=cluster.id)
-    job = Job(f"{cluster.name} gets ready", back, lambda _: f"/tasks/{started[0].id}", cluster.id)
+    job = Job(f"Preparing {cluster.name}", back, lambda _: f"/tasks/{started[0].id}", cluster.id)
     return await follow(visit, service.operations.begin("hosts.prepare", cluster.name, work), job)
 
 
@@ -68,7 +68,8 @@ def job_of(visit: Visitor, operation_id: str) -> Job:
     job = _jobs(visit).get(operation_id)
     if job is None or visit.person.project_id not in {None, job.project_id}:
         raise NotFoundError(
-            "this server does not know that work any more", remedy="look at the cluster, and begin again if necessary"
+            "this operation is no longer available on this server",
+            remedy="check the cluster, and start again if necessary",
         )
     return job
 

@@ -91,7 +91,7 @@ async def ask_for_work(visit: Visit, name: str, kind: Kind, seal: str = "") -> R
     """Show the form, and after its check also the plan. So a browser can go back to the plan."""
     cluster, form = await visit.cluster(name), Form(visit.request.query_params)
     check = hmac.compare_digest(seal.encode(), _seal(visit, form).encode())
-    title = f"The plan for {cluster.name}" if check else cluster.name
+    title = f"Plan for {cluster.name}" if check else cluster.name
     return await checking_page(visit, cluster, title, form, lambda: _shown(visit, cluster, kind, form, check=check))
 
 
@@ -120,7 +120,7 @@ async def begin_work(visit: Visit, name: str, kind: Kind) -> Response:
         request = _request(visit, cluster, kind, form)
         permit_values(visit.service.spare_hosts, cluster, request)  # the start may come after our answer
         if form.values.get("planned") != _chosen(form):
-            raise UsageError("your choices are not those of the plan any more", remedy="read the new plan, then start")
+            raise UsageError("your choices no longer match the plan", remedy="review the new plan, then start")
         back = f"/clusters/{cluster.id}/nodes/{kind}"
         return await start_task(visit, cluster, back, lambda: visit.service.move(request, visit.person.project_id))
     except ShardliftError as error:

@@ -86,9 +86,7 @@ async def look_for_releases(visit: Visit) -> HTMLResponse:
 @serves(Service.begin_pull)
 async def pull_release(visit: Visit, image: str) -> Response:
     operation = visit.service.begin_pull(image)
-    return await follow(
-        visit, operation, Job(f"Shardlift fetches {operation.subject}", "/releases", lambda _: "/releases")
-    )
+    return await follow(visit, operation, Job(f"Downloading {operation.subject}", "/releases", lambda _: "/releases"))
 
 
 @router.get("/help")

@@ -102,7 +102,7 @@ async def _next_links(visit: Visitor, standing: Standing) -> list[Button]:
     elif path is not None and hop is not None and hop < path.begun:
         buttons.append(Button(f"Open hop {hop + 1} of {len(path.hops)}", f"/tasks/{path.hops[hop].task_id}", main=True))
     elif standing.phase is Phase.DONE and standing.trouble is not None:
-        buttons.append(Button("See what is wrong", f"/clusters/{task.cluster_id}", main=True))
+        buttons.append(Button("Show the problem", f"/clusters/{task.cluster_id}", main=True))
     elif (
         standing.phase is Phase.DONE
         and task.kind is TaskKind.UPGRADING
@@ -230,19 +230,21 @@ async def _too_late(visit: Visitor, task_id: str) -> RefusedError | None:
     if task.aborting:
         records = await summaries.records_of(visit.service, task)
         by = next((one for one in reversed(records) if one.action in {"abort", "reject"} and one.accepted), None)
-        said = f"this {noun} was ended by {by.who if by else 'someone'} {at_time(by.at if by else at, now)}"
+        said = f"this {noun} was aborted by {by.who if by else 'someone'} {at_time(by.at if by else at, now)}"
     elif task.status is not TaskStatus.RUNNING:
-        said = f"this {noun} {'was done' if task.status is TaskStatus.SUCCESS else 'failed'} {at_time(at, now)}"
+        said = f"this {noun} {'finished' if task.status is TaskStatus.SUCCESS else 'failed'} {at_time(at, now)}"
     else:
         return None
-    return RefusedError(said, remedy="your click has changed nothing. Go back to see how it stands now")
+    return RefusedError(said, remedy="nothing was changed. Go back to see its current status")
 
 
 async def _let_fail(service: Service, task: Task) -> str:
     """Let the next node of a simulated cluster fail at its start, and return its name."""
     cluster, node = await service.cluster(task.cluster_id), next_node(task)
     if kind_of(cluster.driver).real or not isinstance(service.backend, Backends) or node is None:
-        raise UsageError("only a node of a simulated cluster can fail on request, before its turn")
+        raise UsageError(
+            "a failure can only be injected into a node of a simulated cluster, before the task reaches it"
+        )
     note("fault.add", subject=node)
     fault = Fault(uuid.uuid4().hex[:8], FaultKind.NO_START, service.clock.now(), node=node, times=1)
     faults.add(service.backend.simulated.get(cluster.id), fault)

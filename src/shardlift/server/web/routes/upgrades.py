@@ -61,10 +61,12 @@ def request_of(service: Service, cluster: Cluster, form: Form) -> UpgradeRequest
         strategy = Strategy(form["strategy"] or cluster.strategy)
     except ValueError:
         remedy = f"choose one of {', '.join(Strategy)}"
-        raise UsageError(f"there is no strategy {form['strategy']!r}", field="strategy", remedy=remedy) from None
+        raise UsageError(f"unknown strategy {form['strategy']!r}", field="strategy", remedy=remedy) from None
     batch = form["batch_size"] or "1"
     if not (batch.isdecimal() and len(batch) <= len(str(_BATCH_MAX)) and 1 <= int(batch) <= _BATCH_MAX):
-        raise UsageError(f"{batch!r} is no number of nodes", field="batch_size", remedy=f"give 1 to {_BATCH_MAX}")
+        raise UsageError(
+            f"{batch!r} is not a valid number of nodes", field="batch_size", remedy=f"enter 1 to {_BATCH_MAX}"
+        )
     by_hand, downtime = not isinstance(service.backend.hosts(cluster), Driver), form["downtime"] == "yes"
     return UpgradeRequest(
         cluster.id,
@@ -185,12 +187,14 @@ async def begin_upgrade(visit: Visit, name: str) -> Response:
         request = request_of(service, cluster, form)
         if visit.form.get("planned", form["image"]) != form["image"]:
             raise UsageError(
-                "this is another release than that of the plan", field="other", remedy="read its plan, then start"
+                "this version differs from the one in the plan", field="other", remedy="review its plan, then start"
             )
         if visit.form.get("planned_downtime", "") != form["downtime"]:
             with_it = "without" if request.policy.downtime else "with"
             raise UsageError(
-                f"the plan was made {with_it} a downtime", field="other", remedy="read the new plan, then start"
+                f"the plan was made {with_it} a full-cluster restart",
+                field="other",
+                remedy="review the new plan, then start",
             )
         reindex = form["reindex"] == "yes"
         if form["snapshot"] == "yes":

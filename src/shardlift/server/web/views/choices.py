@@ -34,13 +34,13 @@ def choices(standing: Standing) -> tuple[Choice, ...]:
     """Return the choices besides the next step. Those that break a person's own rules are only here."""
     cluster = standing.cluster
     if standing.phase in {Phase.PATH_WAITS, Phase.PATH_BLOCKED}:
-        stays = f"All nodes stay with {cluster.version}."
+        stays = f"All nodes stay on {cluster.version}."
         return (
             Choice(
                 "abort",
-                "End this upgrade",
+                "Abort this upgrade",
                 stays,
-                "End the upgrade",
+                "Abort the upgrade",
                 f"/clusters/{cluster.id}/path/abort",
                 name=cluster.name,
             ),
@@ -55,38 +55,42 @@ def choices(standing: Standing) -> tuple[Choice, ...]:
 def _of_task(standing: Standing, task: Task) -> Iterator[Choice]:
     url, noun = f"/tasks/{task.id}", NOUNS[task.kind]
     if standing.phase is Phase.WINDOW:
-        then = f"The next node stops within a minute. The maintenance window of this {noun} is removed."
+        then = f"The next node stops within a minute. This {noun}'s maintenance window is removed."
         sure = "Yes, outside the maintenance window"
         yield Choice(
             "remove_windows",
-            "Begin now, outside the maintenance window",
+            "Start now, outside the maintenance window",
             then,
-            "Begin now",
+            "Start now",
             f"{url}/do/remove_windows",
             sure=sure,
         )
     if standing.phase is Phase.LIMITS:
-        then = "The next node begins whatever the load is. All gates are removed."
-        sure = "Yes, although users may notice it"
+        then = "The next node starts regardless of the load. All gates are removed."
+        sure = "Yes, even if users are affected"
         yield Choice(
-            "remove_gates", "Go on, in spite of the gates", then, "Go on now", f"{url}/do/remove_gates", sure=sure
+            "remove_gates", "Continue despite the gates", then, "Continue now", f"{url}/do/remove_gates", sure=sure
         )
     hidden = (
         standing.phase in {Phase.WINDOW, Phase.LIMITS, Phase.QUEUE, Phase.UNREACHED} or standing.trouble is not None
     )
     if hidden and task.status is TaskStatus.RUNNING and not task.paused:  # otherwise the main card has this button
-        yield Choice("pause", "Pause", "No node begins until someone resumes it.", "Pause", f"{url}/do/pause")
+        yield Choice("pause", "Pause", "No further node starts until the task is resumed.", "Pause", f"{url}/do/pause")
     if task.plan.undoes is None:
-        then = "They hold before the downtime begins." if task.plan.downtime else "They hold from the next node on."
+        then = (
+            "They are checked before the nodes stop."
+            if task.plan.downtime
+            else "They apply starting with the next node."
+        )
         yield Choice("rules", "Change maintenance window and gates", then, "Change", f"{url}/rules", post=False)
     if not kind_of(standing.cluster.driver).real and next_node(task) is not None:
-        then = "This cluster is simulated. Its next node does not start, once."
-        yield Choice("fail", "Let a node fail", then, "Let the next node fail", f"{url}/do/fail")
+        then = "This cluster is simulated. Its next node will fail to start once."
+        yield Choice("fail", "Inject a node failure", then, "Fail the next node", f"{url}/do/fail")
     yield Choice(
         "abort",
-        f"End this {noun}",
+        f"Abort this {noun}",
         _after_abort(standing, task),
-        f"End the {noun}",
+        f"Abort the {noun}",
         f"{url}/do/abort",
         name=standing.cluster.name,
     )
@@ -100,25 +104,27 @@ def next_node(task: Task) -> str | None:
 
 def _after_abort(standing: Standing, task: Task) -> str:
     if left_down(task):
-        stays = "The rollback stays possible." if standing.cluster.kept is not None else ""
-        return joined(("The nodes stay as they are, and nobody can retry this task.", stays))
+        stays = "A rollback remains possible." if standing.cluster.kept is not None else ""
+        return joined(("The nodes stay as they are, and this task cannot be retried.", stays))
     done = len(standing.done)
     away = [name for name in task.current if name in standing.away and name not in standing.done]
     down = [name for name in task.current if name in standing.down]
     first = text("Shardlift finishes {} first.", some(away)) if away and not task.policy.by_hand else ""
-    stays = text("{} stays down until someone repairs it.", some(down)) if down else ""
+    stays = text("{} stays down until it is repaired.", some(down)) if down else ""
     done += len(away) if first else 0
     if not done and task.kind is TaskKind.REJECTING:
-        return joined((stays or "The canary keeps its version, and takes shards.", "Shardlift restores all settings."))
+        return joined(
+            (stays or "The canary keeps its version, and starts receiving shards.", "Shardlift restores all settings.")
+        )
     if not done:
-        return joined((stays or "No node changes.", "Shardlift restores all settings."))
-    left, new = len(task.total) - done, standing.target.version if standing.target else "the new release"
+        return joined((stays or "No nodes are changed.", "Shardlift restores all settings."))
+    left, new = len(task.total) - done, standing.target.version if standing.target else "the new version"
     state = (
         f"{count(done, 'node runs', 'nodes run')} {new}"
         if task.kind is TaskKind.UPGRADING
         else f"{count(done, 'node is', 'nodes are')} done"
     )
-    return joined((first, stays, f"Then {state}, and {count(left, 'stays as it is', 'stay as they are')}."))
+    return joined((first, stays, f"Afterwards, {state}, and {count(left, 'is unchanged', 'are unchanged')}."))
 
 
 def in_a_terminal(standing: Standing, choice: str = "") -> str:

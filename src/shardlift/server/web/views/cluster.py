@@ -77,14 +77,14 @@ def compared(standing: Standing, canary: str, found: Comparison | None) -> Itera
         mine, others = found.search_ms[canary], [one for name, one in found.search_ms.items() if name != canary and one]
         odd = mine is None or mine > _SLOWER * max(others, default=mine) + _SLOWER_MS
         yield (
-            "A small search through it",
+            "Test search latency",
             "failed" if mine is None else ms(mine),
             joined(map(ms, sorted(others)), ", "),
             odd,
         )
     if new is not None and new.rejected_total is not None:
         yield (
-            "Refused requests since its start",
+            "Rejected requests since startup",
             str(new.rejected_total),
             _range([one.rejected_total for one in old]),
             new.rejected_total > 0,
@@ -103,8 +103,8 @@ def compared(standing: Standing, canary: str, found: Comparison | None) -> Itera
         heaps = _range([one.heap_used_percent for one in old])
         yield (
             "Heap in use",
-            quantity(f"{new.heap_used_percent} %"),
-            quantity(f"{heaps} %"),
+            quantity(f"{new.heap_used_percent}%"),
+            quantity(f"{heaps}%"),
             new.heap_used_percent > _FULL,
         )
     if new is not None:

@@ -19,26 +19,26 @@ from shardlift.summary.wording import NOUNS, count, joined, named, quantity, spa
 _ACTIONS = {
     "approve": "approved the canary",
     "reject": "rejected the canary",
-    "pause": "asked for a pause",
-    "resume": "resumed it",
-    "retry": "let Shardlift try again",
-    "abort": "asked to end it",
+    "pause": "requested a pause",
+    "resume": "resumed the task",
+    "retry": "retried the task",
+    "abort": "aborted the task",
     "policy": "changed maintenance windows or gates",
-    "finalize": "freed the kept files",
-    "fault.add": "let the next node fail",
+    "finalize": "deleted the rollback data",
+    "fault.add": "injected a failure into the next node",
 }
 STRATEGIES = {
-    Strategy.AUTO: ("It stays where that is safe", "Shardlift decides for each node"),
-    Strategy.IN_PLACE: ("It stays on the node", "The fastest way"),
-    Strategy.DRAIN: ("The other nodes take it first", "This takes longer, and needs room on their disks"),
-    Strategy.SURGE: ("A spare node takes it first", "The cluster never has fewer nodes"),
+    Strategy.AUTO: ("Stays in place where that is safe", "Shardlift decides for each node"),
+    Strategy.IN_PLACE: ("Stays on the node", "Fastest"),
+    Strategy.DRAIN: ("Moves to the other nodes first", "Takes longer, and needs free disk space on them"),
+    Strategy.SURGE: ("Moves to a spare node first", "The cluster never runs with fewer nodes"),
 }
 LIMITS = {
     "search_latency_ms": ("searches take longer than", "ms"),
     "write_latency_ms": ("writes take longer than", "ms"),
-    "rejections": ("nodes refuse more than", "requests"),
-    "heap_percent": ("a node's heap is fuller than", "%"),
-    "disk_percent": ("a disk is fuller than", "%"),
+    "rejections": ("nodes reject more than", "requests"),
+    "heap_percent": ("a node's heap usage exceeds", "%"),
+    "disk_percent": ("a node's disk usage exceeds", "%"),
 }
 
 
@@ -58,7 +58,7 @@ def moments(
     noun, found = NOUNS[task.kind], []
     for record in records:
         did = f"started the {noun}" if record.begins else _ACTIONS.get(record.action)
-        asked = f"asked to {request_of(record.action)}"
+        asked = f"tried to {request_of(record.action)}"
         said = text("{} {}", record.who, (did or asked) if record.accepted else f"{asked}, but Shardlift refused")
         found.append(
             Moment(
@@ -68,23 +68,25 @@ def moments(
             )
         )
     if not any(one.at == task.created_at for one in found):
-        found.append(Moment(task.created_at, State.RUNNING, f"The {noun} began"))
-    new = f"runs {standing.target.version}" if standing.target and task.kind in NEW_IMAGE else "is done"
+        found.append(Moment(task.created_at, State.RUNNING, f"The {noun} started"))
+    new = f"is running {standing.target.version}" if standing.target and task.kind in NEW_IMAGE else "is done"
     for row in (row for row in task.steps if row.begin is not None):
         begin = task.steps_of(row.node)[0].begin if row.order == SubStep.TASK_STATUS_UPDATE else None
         if row.order == SubStep.DATA_MIGRATION and row.begin is not None:
-            found.append(Moment(row.begin, State.RUNNING, text("{} began", named(row.node))))
+            found.append(Moment(row.begin, State.RUNNING, text("{} started", named(row.node))))
         elif begin is not None and (done_at := row.done_at) is not None:
             took = span((done_at - begin).total_seconds())
             found.append(Moment(done_at, State.OK, text("{} {}, after {}", named(row.node), new, took)))
     for one in interruptions:
-        began = Moment(one.begun_at or one.at, State.RUNNING, text("{} began", named(one.node or "")))
+        began = Moment(one.begun_at or one.at, State.RUNNING, text("{} started", named(one.node or "")))
         found += [began] if one.begun_at and began not in found else []
         found.append(Moment(one.at, State.TROUBLE if one.kind == FAILURE else State.WAITING, words_of(one)))
     if task.ended_at is not None:
         good = task.status is TaskStatus.SUCCESS
         found.append(
-            Moment(task.ended_at, State.OK if good else State.TROUBLE, f"The {noun} {'is done' if good else 'stopped'}")
+            Moment(
+                task.ended_at, State.OK if good else State.TROUBLE, f"The {noun} {'finished' if good else 'stopped'}"
+            )
         )
     return sorted(found, key=lambda one: one.at, reverse=True)
 
@@ -93,7 +95,7 @@ def rules(task: Task) -> Iterator[tuple[str, str]]:
     """Yield how the task goes from node to node."""
     yield from _of_plan(task.plan)
     if task.policy.canary:
-        yield "Canary", "Approved" if task.approved else "Rejected" if task.rejected else "Waits for an approval"
+        yield "Canary", "Approved" if task.approved else "Rejected" if task.rejected else "Waiting for approval"
     yield from _of_policy(task.policy)
 
 
@@ -102,7 +104,7 @@ def planned_rules(plan: Plan | None, policy: Policy) -> Iterator[tuple[str, str]
     if plan is not None:
         yield from _of_plan(plan)
     first = next((node.name for node in plan.nodes if node.canary), "") if plan else ""
-    waits = text("{} goes first, and waits for an approval", named(first) if first else "One node")
+    waits = text("{} goes first, and waits for approval", named(first) if first else "One node")
     yield "Canary", waits if policy.canary else "None"
     yield from _of_policy(policy)
 
@@ -110,17 +112,17 @@ def planned_rules(plan: Plan | None, policy: Policy) -> Iterator[tuple[str, str]
 def _of_plan(plan: Plan) -> Iterator[tuple[str, str]]:
     most = max(map(len, plan.batches), default=1)
     rolling = "One node at a time" if most == 1 else f"Up to {most} nodes at a time"
-    yield "Order", "All nodes together, with a downtime" if plan.downtime else rolling
+    yield "Order", "All nodes together (full-cluster restart)" if plan.downtime else rolling
     emptied = plan.strategy.keeps_data and any(node.fresh_data for node in plan.nodes)
-    yield "The data of a node", "It is rebuilt from the other copies" if emptied else STRATEGIES[plan.strategy][0]
+    yield "Node data", "Rebuilt from the other copies" if emptied else STRATEGIES[plan.strategy][0]
     if zones := sorted({node.to_zone for node in plan.nodes if node.to_zone}):
         yield "New zone" if len(zones) == 1 else "New zones", ", ".join(zones)
 
 
 def _of_policy(policy: Policy) -> Iterator[tuple[str, str]]:
     if policy.operated:
-        yield "Work on the hosts", "An operator runs the commands" if policy.by_hand else "Your host command does it"
-    yield "Maintenance window", " or ".join(map(str, policy.windows)) or "None: at any time"
+        yield "Host operations", "An operator runs the commands" if policy.by_hand else "Your host command runs them"
+    yield "Maintenance window", " or ".join(map(str, policy.windows)) or "None (any time)"
     yield "Gates", _limits(policy) or "None"
 
 
@@ -134,7 +136,7 @@ def settings_now(task: Task, changes: Sequence[tuple[SettingChange, bool]]) -> s
     """Say how many of Shardlift's own changes to the cluster are in place."""
     left = sum(not restored and bool(change.key) for change, restored in changes)
     if not left:
-        return "None" if task.status is TaskStatus.RUNNING else "All as before"
+        return "None" if task.status is TaskStatus.RUNNING else "All unchanged"
     return (
         f"{left}, restored at the end"
         if task.status is TaskStatus.RUNNING

@@ -20,12 +20,12 @@ from shardlift.summary.wording import count, size, span, text, when
 
 BARS_MAX, NUMBERS_MAX = 24, 299
 PHASES = {
-    "ready": ("gets ready", "Got ready"),
-    "away": ("is away", "Was away"),
-    "back": ("catches up", "Caught up"),
-    "hold": ("waits", "Waited for a person"),
-    "held": ("waits", "Waited for a maintenance window or a gate"),
-    "fail": ("has failed", "Failed"),
+    "ready": ("preparing", "Preparation"),
+    "away": ("down", "Down"),
+    "back": ("recovering", "Recovery"),
+    "hold": ("waits", "Waiting for an operator"),
+    "held": ("waits", "Waiting for a maintenance window or a gate"),
+    "fail": ("failed", "Failed"),
 }
 _MINUTE_S = 60
 _DIGITS = re.compile(r"[0-9]+")
@@ -113,8 +113,8 @@ def _moves(node: NodePlan) -> str:
     if node.leaving and node.leaving.copies:
         return text("gives {}", size(node.leaving.size_bytes))
     if node.fresh_data or node.host:
-        return "returns empty"
-    return "is repaired" if node.repair else "keeps its data"
+        return "rejoins empty"
+    return "will be repaired" if node.repair else "keeps its data"
 
 
 def _expected(standing: Standing, task: Task, guess_s: Sequence[float]) -> dict[str, Span]:
@@ -140,15 +140,15 @@ def _lane(standing: Standing, task: Task, node: NodePlan, plan: Span | None, *, 
     if done:
         return Lane(node.name, "done", span(parts[-1].end - parts[0].begin) if parts else "done", parts)
     if any(row.status is StepStatus.FAILED for row in rows):
-        return Lane(node.name, "bad", "was rejected" if task.rejected else PHASES["fail"][0], parts)
+        return Lane(node.name, "bad", "rejected" if task.rejected else PHASES["fail"][0], parts)
     if parts and task.status is TaskStatus.RUNNING:
         gives = rows[-1].order == SubStep.DATA_MIGRATION and node.leaving is not None and node.leaving.copies > 0
-        return Lane(node.name, "now", "gives data" if gives else PHASES[parts[-1].phase][0], parts, plan)
+        return Lane(node.name, "now", "evacuating" if gives else PHASES[parts[-1].phase][0], parts, plan)
     if plan is not None:
         return Lane(
             node.name, "later", text("about {}", when(datetime.fromtimestamp(plan[0], UTC), standing.now)), (), plan
         )
-    return Lane(node.name, "later", "as before" if standing.is_idle else "waits", parts)
+    return Lane(node.name, "later", "unchanged" if standing.is_idle else "waits", parts)
 
 
 def _curves(standing: Standing, task: Task, lanes: Sequence[Lane], axis: Axis) -> Iterator[Curve]:
@@ -171,7 +171,7 @@ def _curves(standing: Standing, task: Task, lanes: Sequence[Lane], axis: Axis) -
         so_far = [(task.begun_at.timestamp(), 0), *((one.at.timestamp(), one.bytes_moved) for one in series.points)]
         last = max((lane.plan[1] for lane in lanes if lane.plan), default=None)
         rest = [(until, moved), (last, moved + left)] if last is not None and left else []
-        note = text("{} in all", size(moved + left)) if left else ""
+        note = text("{} in total", size(moved + left)) if left else ""
         yield growth("Data moved", axis, [*so_far, (until, moved)], rest, now=size(moved), note=note)
     now = standing.seen.load if task.status is TaskStatus.RUNNING else None
     searches = speed("Searches", series, lambda load: load.search_ms, axis, now)

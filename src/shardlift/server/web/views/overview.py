@@ -19,17 +19,17 @@ from shardlift.summary.wording import release
 ROWS_MAX, _PAGE = 50, 100
 # The filters by their name in the URL: their icon, their words, and the states that they show.
 FILTERS: Mapping[str, tuple[State, str, frozenset[State]]] = {
-    "failed": (State.TROUBLE, "in trouble", frozenset({State.TROUBLE})),
-    "you": (State.NEEDS_OPERATOR, "wait for {}", frozenset({State.NEEDS_OPERATOR})),
-    "running": (State.RUNNING, "in work", frozenset({State.RUNNING, State.WAITING})),
-    "unknown": (State.UNKNOWN, "not known yet", frozenset({State.UNKNOWN})),
+    "failed": (State.TROUBLE, "with problems", frozenset({State.TROUBLE})),
+    "you": (State.NEEDS_OPERATOR, "waiting for {}", frozenset({State.NEEDS_OPERATOR})),
+    "running": (State.RUNNING, "in progress", frozenset({State.RUNNING, State.WAITING})),
+    "unknown": (State.UNKNOWN, "unknown", frozenset({State.UNKNOWN})),
     "new": (State.UPGRADABLE, "can be upgraded", frozenset({State.UPGRADABLE})),
     "ok": (State.OK, "up to date", frozenset({State.OK})),
 }
 _LINKS = {
-    Phase.FAILED: "See why",
+    Phase.FAILED: "Details",
     Phase.APPROVAL: "Review",
-    Phase.BY_HAND: "Get the command",
+    Phase.BY_HAND: "Show the command",
     **dict.fromkeys((Phase.PAUSED, Phase.PATH_BLOCKED, Phase.INCOMPLETE), "Open"),
 }
 _URGENCY = tuple(State)
@@ -150,5 +150,5 @@ def row(one: Standing, *, may_act: bool) -> Row:
 def _link(one: Standing) -> str:
     """Return the words of the link to a person's next step."""
     if one.trouble is not None and one.phase is not Phase.FAILED:
-        return "Repair it" if one.trouble is Trouble.DOWN else "See why"
-    return "See the plan" if one.state is State.UPGRADABLE and one.cluster.kept is None else _LINKS.get(one.phase, "")
+        return "Repair" if one.trouble is Trouble.DOWN else "Details"
+    return "Show the plan" if one.state is State.UPGRADABLE and one.cluster.kept is None else _LINKS.get(one.phase, "")

@@ -1,0 +1,131 @@
+"""The wording of summaries for each task mode. Like the procedures of the executor, it is chosen once."""
+
+from __future__ import annotations
+
+from shardlift.model import Task, TaskKind, TaskStatus
+from shardlift.model.downtime import back_at
+from shardlift.model.task import NEW_IMAGE, Mode
+from shardlift.summary.kept_files import NOTHING_LOST, why_returned
+from shardlift.summary.standing import Standing
+from shardlift.summary.wording import NOUNS, count, release, some, text
+
+_VERBS = {
+    TaskKind.UPGRADING: ("upgrading", "upgraded"),
+    TaskKind.AZ_MIGRATION: ("moving", "moved"),
+    TaskKind.REPLACING: ("replacing", "replaced"),
+    TaskKind.REBOOTING: ("restarting", "restarted"),
+}
+
+
+class RollingWording:
+    """Phrases for a task. `requester`: who started it, if the audit log has no record of that."""
+
+    requester = "Shardlift"
+    can_pause = True
+    is_node_by_node = True
+
+    def __init__(self, standing: Standing, task: Task) -> None:
+        self._standing = standing
+        self._task = task
+        self._nodes = count(len(task.total), "node")
+
+    @property
+    def target(self) -> str:
+        target = self._standing.target
+        return "the new version" if target is None else release(target.engine, target.version)
+
+    @property
+    def title(self) -> str:
+        noun = NOUNS[self._task.kind]
+        has_target = self._task.kind in NEW_IMAGE and self._standing.target is not None
+        return f"{noun} to {self.target}" if has_target else f"{noun} of {self._nodes}"
+
+    @property
+    def activity(self) -> str:
+        """Return a phrase such as `upgrading node 2 of 3`."""
+        total = len(self._task.total)
+        return f"{_VERBS[self._task.kind][0]} node {min(len(self._standing.done) + 1, total)} of {total}"
+
+    @property
+    def result(self) -> str:
+        """Return what a success achieved. It follows the name of the cluster."""
+        if self._task.kind is TaskKind.UPGRADING:
+            return f"was upgraded to {self.target}"
+        zones = sorted({node.to_zone for node in self._task.plan.nodes if node.to_zone})
+        where = f" to {'zone' if len(zones) == 1 else 'zones'} {', '.join(zones)}" if zones else ""
+        return f"{_VERBS[self._task.kind][1]} {self._nodes}{where}"
+
+    def describe_duration(self, took: str) -> str:
+        """Return the words that follow `result`."""
+        return f": {self._nodes} in {took}" if self._task.kind in NEW_IMAGE else f" in {took}"
+
+    @property
+    def result_note(self) -> str:
+        return ""
+
+
+class FullRestartWording(RollingWording):
+    can_pause = False
+    is_node_by_node = False
+
+    @property
+    def activity(self) -> str:
+        return f"{'finishing' if back_at(self._task) else 'preparing'} the {NOUNS[self._task.kind]}"
+
+
+class RollbackWording(FullRestartWording):
+    @property
+    def result(self) -> str:
+        return f"was rolled back to {self.target}"
+
+    @property
+    def result_note(self) -> str:
+        return why_returned(self._standing) if self._task.plan.automatic else "It has the data from before the upgrade."
+
+    def describe_undone(self, target: str, old: str, began: str, _who: str) -> tuple[str, str]:
+        """Return the sentence and the detail for the upgrade that this task undoes."""
+        state = {TaskStatus.RUNNING: "is being", TaskStatus.SUCCESS: "was"}.get(self._task.status)
+        if self._task.plan.automatic:
+            rollback = f", and {state} rolled back to {old} automatically" if state else ""
+            return f"the upgrade to {target} failed{rollback}", NOTHING_LOST
+        detail = text("The rollback to {} started {}.", old, began)
+        return f"the upgrade to {target} {state or 'is not yet'} rolled back", detail
+
+
+class RejectionWording(RollingWording):
+    requester = "An operator"  # the record belongs to the upgrade
+    can_pause = False
+
+    @property
+    def title(self) -> str:
+        return f"revert of the canary to {self.target}"
+
+    @property
+    def activity(self) -> str:
+        return f"reverting the canary {self._task.total[0]} to its old version"
+
+    @property
+    def result(self) -> str:
+        return f"reverted the canary {self._task.total[0]} to {self.target}"
+
+    def describe_duration(self, took: str) -> str:
+        return f" in {took}"
+
+    def describe_undone(self, _target: str, old: str, began: str, who: str) -> tuple[str, str]:
+        state = {TaskStatus.RUNNING: "is being", TaskStatus.SUCCESS: "was"}.get(self._task.status)
+        revert = f", and {state} reverted to {old}" if state else ""
+        return text("the canary {} was rejected{}", some(self._task.total), revert), text(
+            "{} rejected it {}.", who, began
+        )
+
+
+_WORDINGS = {
+    Mode.ROLLING: RollingWording,
+    Mode.FULL_RESTART: FullRestartWording,
+    Mode.ROLLBACK: RollbackWording,
+    Mode.REJECTION: RejectionWording,
+}
+
+
+def choose_wording(standing: Standing, task: Task) -> RollingWording:
+    return _WORDINGS[task.mode](standing, task)
