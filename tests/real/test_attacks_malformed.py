@@ -144,7 +144,7 @@ def send(client: httpx.Client, attack: str, request: httpx.Request) -> list[str]
         return [f"{attack}: no response"]
     except httpx.TransportError:
         return []
-    if answer.status_code == 502 and "the Maven repository lists no \\w+ releases" in answer.text:
+    if answer.status_code == 502 and "the Maven repository lists no" in answer.text:
         return []
     return [f"{attack}: {answer.status_code}"] if answer.status_code >= 500 else []
 

@@ -53,7 +53,7 @@ async def test_the_work_of_a_site_ends_with_its_connection() -> None:
                     )
                 await asyncio.sleep(30)
 
-        with pytest.raises(StoreError, match="has ended"):
+        with pytest.raises(StoreError, match="connection was closed"):
             await work()
 
 

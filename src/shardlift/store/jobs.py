@@ -143,7 +143,7 @@ class JobJournal(Journal):
         try:
             async with self._fenced() as connection:
                 if (await connection.execute(update(job).where(*same).values(values))).rowcount != 1:
-                    raise BusyError("this hop has already started, or its upgrade path has ended")
+                    raise BusyError("this upgrade has already started, or the upgrade path is no longer active")
                 await insert_task(connection, new)
         except IntegrityError:
             raise busy(new.cluster_id) from None

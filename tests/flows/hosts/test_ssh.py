@@ -318,7 +318,7 @@ async def test_a_wrong_sudo_password_is_tried_once(site: Site) -> None:
     site.h1.sudoers("password")
     hosts = site.hosts(password="wrong")
     for name in ("h1", "h2", "h1"):
-        with pytest.raises(DriverError, match="sudo on h1 does not accept the password") as raised:
+        with pytest.raises(DriverError, match="sudo on h1 rejected the stored password") as raised:
             await hosts.host(name).as_root(["tee", "file"], stdin=b"1\n2\n3\n", timeout_s=TIME_S)
         assert "`shardlift host sudoers`" in str(raised.value.remedy)
     assert site.h1.attempts() == ["wrong"]

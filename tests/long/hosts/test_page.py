@@ -69,6 +69,6 @@ def test_an_upgrade_over_ssh_by_clicks(
         expect(fact(page, "Clients affected")).to_contain_text("No")
         see("is waiting for approval")
         press(page, "Approve")
-        see("books runs OpenSearch 3.4.0", UPGRADE_S)
+        see("books was upgraded to OpenSearch 3.4.0", UPGRADE_S)
         expect(page.locator("#state")).to_contain_text("root started the upgrade")
     assert versions_of(books) == ["3.4.0"] * len(HOSTS)

@@ -94,7 +94,7 @@ async def test_the_real_sudo_with_right_wrong_and_missing_password(connect: Conn
     host = connect("h1", user="opw", sudo_password="secret")
     for data in (b"one", b"two\n"):  # sudo remembers the first password, and would pass the second one on
         assert (await host.as_root(["tee", "/root/file"], stdin=data, timeout_s=TIME_S)).stdout == data
-    with pytest.raises(DriverError, match="sudo on h1 does not accept the password"):
+    with pytest.raises(DriverError, match="sudo on h1 rejected the stored password"):
         await connect("h1", user="opw", sudo_password="wrong").as_root(["true"], timeout_s=TIME_S)
     with pytest.raises(DriverError, match="sudo on h1 wants a password"):
         await connect("h1", user="opw").as_root(["true"], timeout_s=TIME_S)

@@ -97,7 +97,7 @@ def test_an_upgrade_by_clicks(site: Site, context: BrowserContext, tmp_path: Pat
     press(page, "More")
     page.get_by_label("To confirm").fill("boo")
     site.ask("POST", f"tasks/{task_of(site, page)['task_id']}/approve")
-    see(page, "books upgrades node")
+    see(page, "books: upgrading node")
     expect(page.get_by_label("To confirm")).to_have_value("boo")
     expect(page.locator("#node-1 .did")).to_contain_text("Waiting for an operator")
     expect(page.locator("#node-1 .did")).to_be_visible()
@@ -119,7 +119,7 @@ def test_an_upgrade_by_clicks(site: Site, context: BrowserContext, tmp_path: Pat
     expect(page.locator("#news")).to_have_text("Copied")
     assert "Node start: the engine process exited" in page.evaluate("navigator.clipboard.readText()")
     press(page, "Retry")
-    see(page, "books runs OpenSearch 3.4.0")
+    see(page, "books was upgraded to OpenSearch 3.4.0")
     assert (versions(site, "books"), page.title()) == (["3.4.0"] * 6, "✔ 6/6 books - Shardlift")
     expect(page.locator("#rules")).to_contain_text("All unchanged")
     assert "will retry" not in page.locator("#state").inner_text()
@@ -150,7 +150,7 @@ def test_a_window_needs_nobody_and_a_node_that_is_down_does(site: Site, context:
     page.get_by_label("Yes, outside the maintenance window").check()
     press(page, "Start now")
 
-    see(page, "books-ess-esn-3-1 does not start")
+    see(page, "books-ess-esn-3-1 failed to start")
     press(page, "More")
     for typed in ("shelf", "books"):
         page.get_by_label("To confirm").fill(typed)
@@ -160,10 +160,10 @@ def test_a_window_needs_nobody_and_a_node_that_is_down_does(site: Site, context:
             expect(page.locator("#choice-terminal")).to_contain_text("shardlift task abort")
     see(page, "books: books-ess-esn-3-1 is down. Unrecognized VM option")
     expect(fact(page, "Action required")).to_contain_text("Yes")
-    press(page, "Repair it")
+    press(page, "Repair")
     expect(page.locator("#node-1")).to_contain_text("will be repaired")
     press(page, "Start the upgrade")
-    see(page, "books runs OpenSearch 3.8.0")
+    see(page, "books was upgraded to OpenSearch 3.8.0")
     assert versions(site, "books") == ["3.8.0"] * 3
 
 
@@ -171,7 +171,7 @@ def test_several_steps_with_a_snapshot_and_old_indices(site: Site, context: Brow
     site.add("mail", "elasticsearch:7.17.28", 3, {"speed": 200})
     page = site.sign_in(context, "/clusters/mail/upgrade")
     page.locator("[name=image]").select_option("elasticsearch:9.2.8")
-    page.get_by_label("Take a snapshot before").check()
+    page.get_by_label("Take a snapshot").check()
     press(page, "Start the upgrade")
     see(page, "mail can be upgraded to Elasticsearch 9.2.8 in 2 hops now")
     assert site.ask("GET", "clusters/mail/tasks")["total"] == 0, "nobody had seen the plan of this release"
@@ -233,11 +233,11 @@ def test_other_work_by_clicks(site: Site, context: BrowserContext) -> None:
     expect(page.locator("tr", has_text="nightly")).to_contain_text("complete")
     page.get_by_label("New names").fill("old-*")
     press(page, "Restore")
-    expect(page.locator("#restores")).to_contain_text("books restored")
+    expect(page.locator("#restores")).to_contain_text("Restored 5 indices")
     for link, result in (
         ("Restart nodes", "restarted 6 nodes"),
         ("Replace a node", "replaced 1 node"),
-        ("Move nodes to another zone", "has moved 2 nodes"),
+        ("Move nodes to another zone", "moved 2 nodes"),
     ):
         follow(page, "books")
         follow(page, link)
@@ -259,7 +259,7 @@ def test_other_work_by_clicks(site: Site, context: BrowserContext) -> None:
     page.get_by_label("Only rejected").check()
     press(page, "Show")
     expect(page.locator("tbody tr")).to_have_text(
-        [re.compile(r"Take a snapshot:\s+books.*Refused: a value", re.DOTALL)]
+        [re.compile(r"Take a snapshot:\s+books.*Refused: invalid value", re.DOTALL)]
     )
 
 
@@ -283,7 +283,7 @@ def test_an_upgrade_without_scripts(site: Site, browser: Browser) -> None:
         page = site.sign_in(context, "/clusters/books/upgrade?image=opensearch:3.4.0&canary=yes")
         press(page, "Start the upgrade")
         # A reload by the test could collide with the form's redirect or with that of the page.
-        expect(page.locator("h1")).to_contain_text("waits for you")
+        expect(page.locator("h1")).to_contain_text("is waiting for approval")
         page.locator("#node-1 .cover").click()
         expect(page.locator("tr", has_text="Node start")).to_contain_text("The engine is running as process")
         assert "refresh" not in page.content()
@@ -321,7 +321,7 @@ def test_ten_tabs_and_a_restarted_server(site: Site, context: BrowserContext) ->
     press(tabs[0], "Approve")
     for tab in tabs:
         show(tab, visible=True)
-        see(tab, "logs-eu runs OpenSearch 3.4.0")
+        see(tab, "logs-eu was upgraded to OpenSearch 3.4.0")
         show(tab, visible=False)
 
 
@@ -329,7 +329,7 @@ def test_a_shared_link_leads_guests_to_this_upgrade(site: Site, browser: Browser
     path = Gallery(site).approval()
     page = site.sign_in(context, path)
     press(page, "Share")
-    expect(page.get_by_role("alert").filter(has_text="only on this machine")).to_be_visible()
+    expect(page.get_by_role("alert").filter(has_text="only work on this machine")).to_be_visible()
     link, wall = page.locator("main code").all_inner_texts()
     page.goto(link)
     see(page, "You are signed in as")
@@ -339,7 +339,7 @@ def test_a_shared_link_leads_guests_to_this_upgrade(site: Site, browser: Browser
     with browser.new_context(timezone_id="Asia/Kolkata", viewport={"width": 1920, "height": 1080}) as others:
         guest = others.new_page()
         guest.goto(link)
-        see(guest, "logs-eu is waiting for an operator")
+        see(guest, "logs-eu is waiting for approval")
         assert guest.locator("main form").count() == 0
         utc, local = page.locator("#past time").first.inner_text(), guest.locator("#past time").first.inner_text()
         assert (int(local[3:]) - int(utc[3:])) % 60 == 30 or page.evaluate("new Date().getTimezoneOffset()") % 60
@@ -367,7 +367,7 @@ def test_only_our_own_form_signs_in(site: Site, context: BrowserContext, tmp_pat
     page.goto((tmp_path / "other.html").as_uri())
     page.get_by_role("button").click()
     expect(page.locator("#error")).to_contain_text("from a different site")
-    page.get_by_label("paste the token").fill(token)
+    page.get_by_label("paste your project's token").fill(token)
     press(page, "Sign in")
     see(page, ", owner")
     press(page, "Switch user")

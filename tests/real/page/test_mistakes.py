@@ -28,11 +28,11 @@ def test_a_second_cluster_of_the_same_name_and_a_snapshot_without_a_repository(
         check(site, page, test, test_url)
         press(page, "Add this cluster")
         press(page, "Show the plan")
-        page.get_by_label("Take a snapshot before").check()
+        page.get_by_label("Take a snapshot first").check()
         page.locator("[name=window]").evaluate("(field, hours) => field.value = hours", closed_window())
         press(page, "Start the upgrade")
         see(page, "Fix 1 issue first")
-        expect(page.locator("#state")).to_contain_text("has no repository")
+        expect(page.locator("#state")).to_contain_text("has no snapshot repository")
         known = site.ask("GET", "clusters/books")["cluster_id"]
 
         check(site, page, test, test_url)

@@ -109,7 +109,7 @@ def plan_image_change(sources: Sources, service: str, old_version: str, new_vers
             new = str(override).replace("{version}", new_version)
         elif not _VENDOR.fullmatch(repository):
             raise DriverError(
-                f"the service {service} uses {repository}, which is not a vendor's image, so its new tag is unknown",
+                f"the service {service} uses {repository}, which is not an official image, so its new tag is unknown",
                 remedy=advise(
                     "add `{}: IMAGE:TAG` to the service, with the image that has {}", IMAGE_OVERRIDE, new_version
                 ),

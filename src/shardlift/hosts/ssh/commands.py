@@ -102,7 +102,7 @@ class _SudoPassword:
                 done = await host.sudo("-v", password=self._password)
                 if done.code:
                     self._refusal = DriverError(
-                        f"sudo on {host.name} does not accept the password that Shardlift has",
+                        f"sudo on {host.name} rejected the stored password",
                         remedy=advise("correct it, or use sudo without a password: {}", _SUDOERS),
                     )
                     raise self._refusal
