@@ -182,7 +182,7 @@ def _check(request: FaultRequest) -> None:
     for name, other in ((name, other) for name, others in _EXCLUDED.items() for other in others):
         if given.get(name) not in (None, False) and other in given:
             raise UsageError(
-                f"a fault with {name} does not accept {other}",
+                f"{other} cannot be combined with {name} in one fault",
                 field=other,
                 value=given[other],
                 remedy="omit one of them",

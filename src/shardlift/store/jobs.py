@@ -189,7 +189,7 @@ def occupied(kind: JobKind, cluster_id: str, name: str) -> BusyError:
             remedy="wait for it to finish; without a server, repeat the command that started it to continue",
         )
     return BusyError(
-        f"cluster {name} already has a running upgrade path",
+        f"a multi-hop upgrade of cluster {name} is already in progress",
         field="cluster",
         value=cluster_id,
         remedy=f"wait for it to finish, or abort it; `{command('shardlift route show {}', name)}` shows it",

@@ -107,5 +107,5 @@ def _lines(files: Sequence[Path]) -> Iterator[str]:
                 f"cannot read {file}: {getattr(error, 'strerror', None) or error}",
                 field="FILE",
                 value=str(file),
-                remedy="specify a file written through SHARDLIFT_AUDIT_FILE or by a syslog server",
+                remedy="specify the file named by SHARDLIFT_AUDIT_FILE, or one from a syslog server",
             ) from None

@@ -130,7 +130,7 @@ def _require_home() -> None:
         )
     if any(SYSTEM_HOME.glob("nodes/*/*")):
         raise UsageError(
-            f"{SYSTEM_HOME} has clusters that root created on this machine, and the service cannot run them",
+            f"{SYSTEM_HOME} contains local clusters created by root, which the service cannot manage",
             field="SHARDLIFT_HOME",
             value=str(SYSTEM_HOME),
             remedy="delete them with `shardlift cluster delete`; or keep them in a different state directory: stop "

@@ -281,7 +281,7 @@ class LocalDriver(AgentKeeper, Provisioner):
         image_id = _current(paths)
         if image_id is None:
             raise DriverError(
-                f"the node {paths.root.name} has no engine at {paths.engine}",
+                f"the engine of node {paths.root.name} is not installed at {paths.engine}",
                 remedy="run the command on the machine that hosts the node",
             )
         return self._store.unpacked(image_id)

@@ -84,7 +84,7 @@ async def run_script(
             await forget_script(agent, key)
             raise DriverError(
                 f"the script on {name} was terminated, possibly by a reboot{said(output)}",
-                remedy="check what it has changed on the host, then try again: Shardlift runs it again",
+                remedy="check what it changed on the host, then retry the task, which reruns the script",
             )
         code, took_s = map(int, state.split())
         if code:
