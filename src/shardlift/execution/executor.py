@@ -34,7 +34,7 @@ from shardlift.execution.nodes.new_hosts import prepare_new_hosts, yet_to_move
 from shardlift.execution.preparation import prepare_task, shown
 from shardlift.execution.procedures import create_procedure
 from shardlift.execution.task_end import TaskEnd
-from shardlift.execution.task_run import RelocatedError, Stop, TaskRun
+from shardlift.execution.task_run import NewExecutorNeededError, Stop, TaskRun
 from shardlift.hosts.protocol import HostUnreachableError
 from shardlift.model import (
     NodePlan,
@@ -100,7 +100,7 @@ class Executor:
     async def run(self) -> TaskStatus:
         """Return the final status, or RUNNING if the task waits between two nodes until someone resumes it.
 
-        Raises FencedError, StoreError, CancelledError or RelocatedError, or the error of a silent cluster or host. The
+        Raises FencedError, StoreError, CancelledError, NewExecutorNeededError, or a cluster's or host's error. The
         journal then says where to continue.
         """
         failed = next((row for row in self._task.steps if row.status is StepStatus.FAILED), None)
@@ -210,7 +210,7 @@ class Executor:
         for plan in plans:
             if plan.host is not None and plan.host.model:  # nothing is left to do on the dead host
                 await self._run.relocate(plan, plan.host.address)
-                raise RelocatedError
+                raise NewExecutorNeededError
 
     async def _before_steps(self, work: Callable[[], Awaitable[T]]) -> T:
         """Do work between sub-steps. If it fails, the next sub-step fails."""
@@ -257,7 +257,7 @@ class Executor:
             for wave in self._procedure.split_into_waves(step, todo):
                 await self._run_at_once(wave, step, resuming=resuming)
             if self._run.relocated:
-                raise RelocatedError
+                raise NewExecutorNeededError
         self._at_work = []
 
     async def _run_at_once(self, todo: list[NodePlan], step: SubStep, *, resuming: bool) -> None:

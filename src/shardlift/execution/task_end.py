@@ -17,7 +17,7 @@ from shardlift.execution.nodes.new_hosts import write_forced_zones
 from shardlift.execution.nodes.spare_nodes import end_spares, spares_left
 from shardlift.execution.procedures.procedure import Procedure
 from shardlift.execution.rejection.turning import turn_round
-from shardlift.execution.task_run import RelocatedError, Stop
+from shardlift.execution.task_run import NewExecutorNeededError, Stop
 from shardlift.model import (
     SubStep,
     TaskKind,
@@ -59,7 +59,7 @@ class TaskEnd:
 
     async def turn_round(self) -> TaskStatus:
         if not await turn_round(self._context, self._task):
-            raise RelocatedError
+            raise NewExecutorNeededError
         return TaskStatus.FAILED
 
     async def fail(self, stop: Stop) -> TaskStatus:

@@ -38,8 +38,8 @@ _COUNT_S = 300.0  # a copy can take hours, and only its bytes show that it has n
 T = TypeVar("T")
 
 
-class RelocatedError(Exception):
-    """Another executor of the task continues: a node has another address now, or an abort has overtaken a rejection."""
+class NewExecutorNeededError(Exception):
+    """The task must continue with a new executor: a node's address changed, or an abort overtook a rejection."""
 
 
 class Stop(Exception):  # noqa: N818  (it ends the run, but is no error of the program)

@@ -186,7 +186,7 @@ def occupied(kind: JobKind, cluster_id: str, name: str) -> BusyError:
             f"Shardlift is already rebuilding other indices of cluster {name}",
             field="cluster",
             value=cluster_id,
-            remedy="wait for it to finish; without a server, repeat the command that started it to continue",
+            remedy="wait for it to finish; if no server is running, repeat the original command to resume it",
         )
     return BusyError(
         f"a multi-hop upgrade of cluster {name} is already in progress",

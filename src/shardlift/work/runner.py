@@ -20,7 +20,7 @@ from shardlift.execution.kept_files import free_kept_files
 from shardlift.execution.load_balancer import ClusterLoadBalancer
 from shardlift.execution.procedures import create_procedure
 from shardlift.execution.task_end import TaskEnd
-from shardlift.execution.task_run import RelocatedError, TaskRun
+from shardlift.execution.task_run import NewExecutorNeededError, TaskRun
 from shardlift.execution.undo_log import UndoLog
 from shardlift.model import Cluster, Task, TaskKind, TaskStatus, Wait, WaitKind
 from shardlift.model.job import JobKind
@@ -208,12 +208,12 @@ class Runner:
     async def _work(self, lease: Lease) -> None:
         """Run the cluster's unfinished tasks, and revert the changes that ended ones have left."""
         while True:  # each node moves once, and each task turns round once
-            with suppress(RelocatedError):
+            with suppress(NewExecutorNeededError):
                 if await self._work_at(await self._store.cluster(lease.cluster_id), lease):
                     return
 
     async def _work_at(self, cluster: Cluster, lease: Lease) -> bool:
-        """Do the work while all nodes stay at their addresses. Raises RelocatedError.
+        """Do the work while all nodes stay at their addresses. Raises NewExecutorNeededError.
 
         Return False if a task has handed the cluster, with all its changes, to the one that undoes it.
         """

@@ -323,9 +323,9 @@ async def test_aborting_an_upgrade_path_ends_its_task_too(lab: Lab) -> None:
 async def test_a_waiting_upgrade_path_allows_restarts_but_no_other_upgrade(lab: Lab) -> None:
     await begin(lab)
     await run(lab)
-    with pytest.raises(BusyError, match="multi-hop upgrade of .* is already in progress"):
+    with pytest.raises(BusyError, match=r"multi-hop upgrade of .* is already in progress"):
         await lab.service.upgrade(request(lab, image=OS_2.reference))
-    with pytest.raises(BusyError, match="multi-hop upgrade of .* is already in progress"):
+    with pytest.raises(BusyError, match=r"multi-hop upgrade of .* is already in progress"):
         await begin(lab)
     assert (await lab.service.move(RestartRequest(lab.cluster.id))).status is TaskStatus.RUNNING
 

@@ -258,7 +258,7 @@ async def test_a_hop_and_its_task_begin_in_one_transaction(lab: Lab) -> None:
         await journal.begin_hop(job, two)
     assert not await due(lab)
     await journal.end_task(one.id, TaskStatus.SUCCESS, None, at)
-    with pytest.raises(BusyError, match="multi-hop upgrade of .* is already in progress"):
+    with pytest.raises(BusyError, match=r"multi-hop upgrade of .* is already in progress"):
         await jobs.add(replace(job, id="s" * 32), first=three)
     assert await due(lab) == {lab.cluster.id}
     await journal.job_waits(job.id, Wait(WaitKind.HOP_BLOCKED, "new indices", until=at + timedelta(hours=1)))

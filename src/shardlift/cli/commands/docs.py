@@ -53,7 +53,7 @@ def pages() -> dict[str, str]:
 
 
 def find(known: dict[str, str], page: str) -> str:
-    """Return a page, or its section behind `#`. Raises NotFoundError. `page` may be a path, such as `docs/page.md`."""
+    """Return a page, or its section behind `#`. Raises NotFoundError. `page` may be a path, such as `docs/hosts.md`."""
     path, mark, section = page.partition("#")
     name = path.removeprefix("../").removeprefix("docs/").removesuffix(".md").replace("CHANGELOG", "changelog")
     aliases = tomllib.loads((_DIRECTORY / "aliases.toml").read_text("utf-8"))

@@ -53,7 +53,8 @@ async def _decide_rollback(downtime: Downtime, ctx: StepContext) -> Recovery:
             ("the new version accepted no writes, so all nodes are rolled back automatically",), rolls_back=True
         )
     rollback = command("shardlift task rollback {}", ctx.cluster.name)
-    return Recovery((f"no automatic rollback, because {why}; `{rollback}` loses all writes since the nodes stopped",))
+    manual = f"a manual rollback (`{rollback}`) loses all writes since the nodes stopped"
+    return Recovery((f"there is no automatic rollback, because {why}", manual))
 
 
 async def _why_not_back(downtime: Downtime, ctx: StepContext) -> str | None:
