@@ -156,7 +156,7 @@ async def paused_after_a_node_then_aborted(stage: Stage, server: Server) -> None
     assert ended["status"] == "PARTIAL_FAILED"
     assert (await sdk.detail()).status == "PARTIAL_FAILED"
     message = ended["fail_message"]
-    assert f"1 of 3 nodes run opensearch:3.4.0 ({first}), {second}, {third} as before" in message
+    assert f"1 of 3 nodes run opensearch:3.4.0 ({first}), {second}, {third} unchanged" in message
     assert "settings restored" in message
     assert REBALANCE in message
     assert ENABLE in message

@@ -122,7 +122,7 @@ async def a_restart_with_surprises(cluster: Adopted) -> None:
         await managed.rest(*index_settings("books", {PIN: others[0]}))
         address = await another_address(cluster, cluster.node(first))
         said = await cluster.says(task, "remain unassigned", "remedy:", "PUT ")
-        assert f"of {first}: node does not match index setting [index.routing.allocation.require]" in said
+        assert f"on {first}, the engine reports: node does not match index setting [index.routing" in said
         assert f"the setting is {PIN}" in said
         await managed.rest(*request_in(said.partition("remedy:")[2]))
         for name in others:

@@ -69,7 +69,7 @@ async def test_a_node_that_fails_gets_its_old_version_again(
         task_id = json.loads(command(fast_home, *words))["task_id"]
         task = await ended(fast_home, server, task_id)
         first = task["steps"][0]["node"]
-        assert f"{first} runs opensearch:2.19.4 again" in task["fail_message"]
+        assert f"{first} was reverted to opensearch:2.19.4" in task["fail_message"]
         assert versions_of(books) == ["2.19.4"] * len(HOSTS)
         for name in HOSTS:
             books.rack.run(name, f"sudo rm {_DROP_IN} && sudo systemctl daemon-reload")
