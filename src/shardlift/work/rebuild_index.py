@@ -35,6 +35,7 @@ from shardlift.planning.paths.reindexing import (
 from shardlift.planning.rules.rule_input import put_index
 from shardlift.system.clock import Clock
 from shardlift.text.printed import request
+from shardlift.text.remedy import advise
 
 T = TypeVar("T")
 Report = Callable[[int, int], None]
@@ -116,7 +117,7 @@ class Reindexing:
         if not replaces(new, old):
             raise RefusedError(
                 f"the rebuilt index for {old.name} needs the name {name}, which is already in use",
-                remedy=f"{request('DELETE {}', name)} if it is no longer needed, then try again",
+                remedy=advise("{} if it is no longer needed, then try again", request("DELETE {}", name)),
             )
         if new.data_stream is None and not old.blocked:
             await self._remove(name)
@@ -253,7 +254,7 @@ class Reindexing:
         except FencedError:
             return None  # another process continues
         except ShardliftError as error:
-            remedy = f"try again, or allow writes: {put_index(old, WRITE_BLOCK, None)}"
+            remedy = advise("try again, or allow writes: {}", put_index(old, WRITE_BLOCK, None))
             _log.error("index may reject writes", index=old, error=error.message, remedy=remedy)
             return ShardliftError(f"{old} may still reject writes, because {error.message}", remedy=remedy)
         return None

@@ -23,6 +23,7 @@ from shardlift.store.snapshots import Note
 from shardlift.system.clock import Clock
 from shardlift.text.printed import command, named, request
 from shardlift.text.readable import some
+from shardlift.text.remedy import advise
 from shardlift.work.admission import Patience
 from shardlift.work.snapshots import NoRepositoryError, Snapshots, own_snapshot
 
@@ -83,7 +84,7 @@ class Overwrite:
         if closed := sorted({*self.plan.replaced} - {copy.index for copy in copies}):
             raise RefusedError(
                 f"this version cannot take a safety snapshot of the closed index {named(closed[0])}",
-                remedy=f"open it first: {request('POST {}/_open', closed[0])}",
+                remedy=advise("open it first: {}", request("POST {}/_open", closed[0])),
             )
         primaries = Counter(copy.index for copy in copies if copy.primary and copy.node is not None)
         readable = [index for index in self.plan.replaced if index in primaries]

@@ -11,6 +11,7 @@ import pytest
 import typer
 
 from shardlift.cli.commands import moves
+from shardlift.cli.display.layout import parts_to_copy
 from shardlift.model import ClusterSettings, EngineKind, Finding, Severity, Strategy, TaskKind, Version
 from shardlift.planning.advice.changes import each_change
 from shardlift.planning.advice.remedies import remedy
@@ -81,6 +82,14 @@ def test_no_finding_of_a_restart_or_a_move_speaks_of_an_upgrade_or_its_options(t
     texts = {re.sub("`[^`]*`", "", text) for text in texts}
     assert {text for text in texts if re.search("upgrad|strateg|batch", text)} == set()
     assert {name for text in texts for name in re.findall(r"--[a-z-]+", text)} <= options_of(TASKS[task][0])
+
+
+def test_a_finding_lists_every_command_and_request_in_its_remedy() -> None:
+    findings = [one for trouble in TROUBLES for one in plan_and_forecast(trouble)[2]]
+    findings += [one for task in TASKS for trouble in TROUBLES for one in plan_and_forecast(as_task(trouble, task))[2]]
+    in_text = {one: {part for part, to_copy in parts_to_copy(one.remedy) if to_copy} for one in findings}
+    assert sum(map(bool, in_text.values())) >= 20
+    assert [one for one, expected in in_text.items() if set(one.as_dict()["commands"]) != expected] == []
 
 
 def test_a_task_that_has_begun_offers_no_strategy() -> None:

@@ -16,6 +16,7 @@ from shardlift.hosts.compose.docker import Docker, summarize_error
 from shardlift.hosts.ssh.commands import SshHost
 from shardlift.model.access import ComposeNode, ComposeProject
 from shardlift.text.readable import some
+from shardlift.text.remedy import advise
 
 _TIMEOUT_S = 60.0
 _HTTP_PORTS = range(9200, 9300)
@@ -123,7 +124,7 @@ async def _open_docker(host: SshHost, requested: ComposeProject) -> tuple[Docker
             f"`docker compose` on {host.name} is missing or too old: it has no --dry-run option",
             field="--compose",
             value=requested.directory,
-            remedy="install the Compose plugin 2.18 or later, and run `docker compose up -d` once with it",
+            remedy=advise("install the Compose plugin 2.18 or later, and run `docker compose up -d` once with it"),
         )
     real = await docker.call(("readlink", "-e", "--", requested.directory))
     if real.code:
@@ -162,11 +163,11 @@ def _require_supported(containers: Sequence[Container], nodes: Sequence[ComposeN
             "define one service for each node",
         )
     if any(one.get_label("version").startswith("1.") for one in containers):
-        raise refuse("these containers were created by Compose 1", "recreate them with `docker compose up -d`")
+        raise refuse("these containers were created by Compose 1", advise("recreate them with `docker compose up -d`"))
     if bundled := [node.service for node in nodes if any(name in node.home for name in _OTHER_PRODUCTS)]:
         raise refuse(f"the engine in {some(bundled)} is part of Wazuh or Graylog, which upgrade it themselves", _BY_URL)
     if len({list_label_files(one) for one in containers}) > 1:
         raise refuse(
             "the nodes were created from different Compose files",
-            "run `docker compose up -d --force-recreate` once with all the files",
+            advise("run `docker compose up -d --force-recreate` once with all the files"),
         )

@@ -17,6 +17,7 @@ from shardlift.hosts.moving.spare_fit import blocks, warns
 from shardlift.model import Finding
 from shardlift.text.printed import named
 from shardlift.text.readable import some
+from shardlift.text.remedy import advise
 
 HTTP, TRANSPORT = "http", "transport"
 _PLUGIN = r"(plugins\.security|opendistro_security|searchguard)"
@@ -170,8 +171,8 @@ def _unlisted(host: str, served: Served, callers: Callers, put: str) -> Iterator
             host,
             f"the subject {subject} of {served.path} is not in nodes_dn",
             f"so {some([*map(named, refusing)])} would not accept it as a node",
-            "add it to nodes_dn on each node, and run `shardlift restart`; or issue a certificate with a listed "
-            f"subject, {put}",
+            advise("add it to nodes_dn on each node, and run `shardlift restart`")
+            + f"; or issue a certificate with a listed subject, {put}",
         )
 
 

@@ -10,6 +10,7 @@ from shardlift.planning.allocation.filters import Filter, filters_of
 from shardlift.planning.allocation.limits import whole
 from shardlift.planning.rules.rule_input import RuleInput
 from shardlift.text.printed import request
+from shardlift.text.remedy import advise, join_remedies
 
 _NO_ROOM = frozenset({"data_role", "data_tier", "disk_threshold", "no_node"})
 _INDEX_LIMIT = "index.routing.allocation.total_shards_per_node"
@@ -57,7 +58,7 @@ def _filter(rule_input: RuleInput, name: str, index: IndexSeen | None) -> str:
         *([change_settings(settings, kept)] if kept else []),
     ]
     more = "relax the allocation filters to match more nodes"
-    return f"{more}, or {' and '.join(requests)}{_FOR_NOW}" if requests else more
+    return advise("{}, or {}{}", more, join_remedies(" and ", requests), _FOR_NOW) if requests else more
 
 
 def _closing(rule_input: RuleInput, filters: tuple[Filter, ...]) -> dict[str, tuple[str, ...]]:
@@ -96,7 +97,7 @@ def _data_tier(_rule_input: RuleInput, name: str, index: IndexSeen | None) -> st
     tiers = tuple(f"index.routing.allocation.{kind}._tier" for kind in ("require", "include", "exclude"))
     keys = [key for key, value in sorted(index.settings.items() if index else ()) if key.startswith(tiers) and value]
     add = "add a node to that tier"
-    return f"{add}, or {change_indices([name], dict.fromkeys(keys))}{_FOR_NOW}" if keys else add
+    return advise("{}, or {}{}", add, change_indices([name], dict.fromkeys(keys)), _FOR_NOW) if keys else add
 
 
 # Fewer replicas are no remedy for the next three: a last copy still could not move, and another one would be lost.
@@ -124,7 +125,9 @@ def _disk(rule_input: RuleInput, _name: str, _index: IndexSeen | None) -> str:
 
 
 def _closed(rule_input: RuleInput, name: str, _index: IndexSeen | None) -> str:
-    return f"{request('POST {}/_open', name)} and wait for green{_or_in_place(rule_input)}, or {delete_index(name)}"
+    return advise(
+        "{} and wait for green{}, or {}", request("POST {}/_open", name), _or_in_place(rule_input), delete_index(name)
+    )
 
 
 def _no_primary(_rule_input: RuleInput, name: str, _index: IndexSeen | None) -> str:

@@ -31,6 +31,7 @@ from shardlift.planning.paths.versions import cannot_open, oldest_index
 from shardlift.planning.rules.rule_input import blocks, put_index
 from shardlift.text.printed import request
 from shardlift.text.readable import size
+from shardlift.text.remedy import advise, join_remedies
 
 # Documents a second. The least is not low, because clients may have to wait until they can write again.
 RATE_FIRST, RATE_LEAST, RATE_MOST = 4_000, 1_000, 1_000_000
@@ -185,12 +186,16 @@ def _state(seen: Observation, index: IndexSeen) -> Iterator[tuple[str, str, str]
         yield (
             "it is closed",
             "state close",
-            f"{request('POST {}/_open', index.name)}, then try again; or {delete_index(index.name)}",
+            advise("{}, then try again; or {}", request("POST {}/_open", index.name), delete_index(index.name)),
         )
     if found := [key for key in _OTHER_BLOCKS if index.settings.get(key) == "true"]:
         # With a block of its metadata, the engine accepts only a request that lifts such a block, and nothing else.
-        lifts = " and ".join(put_index(index.name, key, None) for key in found)
-        yield "an index block prevents it", f"{' and '.join(found)}: true", f"{lifts}, then try again"
+        lifts = join_remedies(" and ", (put_index(index.name, key, None) for key in found))
+        yield (
+            "an index block prevents it",
+            f"{' and '.join(found)}: true",
+            lifts + ", then try again",
+        )
     missing = [
         group
         for group, copies in seen.groups.items()
@@ -217,7 +222,7 @@ def _kind(index: IndexSeen, seen: Observation) -> Iterator[tuple[str, str, str]]
         yield (
             "it is a searchable snapshot",
             f"index.store.type is {index.settings['index.store.type']}",
-            f"restore it from its snapshot as a regular index; only then {delete_index(index.name)}",
+            advise("restore it from its snapshot as a regular index; only then {}", delete_index(index.name)),
         )
     if index.frozen:
         yield (
@@ -229,7 +234,10 @@ def _kind(index: IndexSeen, seen: Observation) -> Iterator[tuple[str, str, str]]
         yield (
             "it follows an index in a remote cluster",
             "a CCR follower",
-            f"to convert it to a regular index permanently: {', '.join(request(one, index.name) for one in _UNFOLLOW)}",
+            advise(
+                "to convert it to a regular index permanently: {}",
+                join_remedies(", ", (request(one, index.name) for one in _UNFOLLOW)),
+            ),
         )
     if is_system(index):
         yield "it is a system index", "the engine or a plugin stores its own data in it", rebuild_by_engine(index, seen)
@@ -241,7 +249,7 @@ def _content(index: IndexSeen, body: IndexBody, oldest: NodeSeen) -> Iterator[tu
         yield (
             "it does not store complete documents",
             f"_source is {dict(source)}",
-            f"fill a new index from the original data source; only then {delete_index(index.name)}",
+            advise("fill a new index from the original data source; only then {}", delete_index(index.name)),
         )
     modifies = oldest.engine is EngineKind.ELASTICSEARCH and oldest.version >= _FIRST_MODIFY
     if body.data_stream is not None and not modifies:
@@ -255,7 +263,7 @@ def _content(index: IndexSeen, body: IndexBody, oldest: NodeSeen) -> Iterator[tu
         yield (
             "its new name would be too long",
             name,
-            f"reindex it into an index with a shorter name; only then {delete_index(index.name)}",
+            advise("reindex it into an index with a shorter name; only then {}", delete_index(index.name)),
         )
 
 

@@ -123,7 +123,7 @@ def not_leaving(rule_input: RuleInput) -> Iterator[Finding]:
                 member.name,
                 reason="another operation is evacuating the node",
                 evidence=f"{exclude.key} contains {some(exclude.words)}",
-                remedy=f"wait for the operation that set it, or {exclude.removal}",
+                remedy=advise("wait for the operation that set it, or {}", exclude.removal),
             )
 
 

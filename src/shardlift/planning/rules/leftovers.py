@@ -13,7 +13,7 @@ from shardlift.planning.allocation.limits import words
 from shardlift.planning.rules.rule_input import RuleInput, blocks, put_index, put_settings, warns
 from shardlift.text.printed import request
 from shardlift.text.readable import some
-from shardlift.text.remedy import advise
+from shardlift.text.remedy import advise, join_remedies
 
 _ENABLE = "cluster.routing.allocation.enable"
 _INDEX_ENABLE = "index.routing.allocation.enable"
@@ -61,7 +61,7 @@ def no_leftover_excludes(rule_input: RuleInput) -> Iterator[Finding]:
         yield blocks(
             reason="another operation has excluded nodes from shard allocation",
             evidence=f"{exclude.key} contains {some(exclude.words)}",
-            remedy=f"when the operation that set it has finished, {exclude.removal}",
+            remedy=advise("when the operation that set it has finished, {}", exclude.removal),
         )
 
 
@@ -146,7 +146,7 @@ def cluster_writable(rule_input: RuleInput) -> Iterator[Finding]:
             yield blocks(
                 reason="the cluster is read-only, and rejects all settings updates",
                 evidence=f"{key} is true",
-                remedy=" and ".join(put_settings(name, key, None) for name in layers or ["persistent"]),
+                remedy=join_remedies(" and ", (put_settings(name, key, None) for name in layers or ["persistent"])),
             )
     if settings.effective(_STORE_MODE) == "mixed" and rule_input.kind is TaskKind.UPGRADING:
         yield blocks(

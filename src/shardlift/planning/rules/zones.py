@@ -95,9 +95,9 @@ def _awareness_finding(rule_input: RuleInput) -> Finding:
         if problem
         else "after the move, the engine will spread shard copies across the zones, which relocates some again",
         evidence=f"{AWARE_OF} is not set",
-        remedy=f"to enable it, fix the cause, and after the move send {turn_on}"
+        remedy=advise("to enable it, fix the cause, and after the move send {}", turn_on)
         if problem
-        else f"to disable it, after the move send {put_settings('persistent', AWARE_OF, None)}",
+        else advise("to disable it, after the move send {}", put_settings("persistent", AWARE_OF, None)),
     )
 
 
