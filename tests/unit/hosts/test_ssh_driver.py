@@ -46,9 +46,13 @@ async def test_nothing_starts_an_engine_again_that_had_ended_before(tmp_path: Pa
     assert agent.count("stop") == 1
 
 
-async def test_a_unit_that_fails_to_start_is_an_error_with_its_name(tmp_path: Path) -> None:
-    _, nodes = remote(tmp_path, process=[STOPPED, STOPPED, FAILED])
-    with pytest.raises(DriverError, match=r"opensearch\.service failed to start on .*exit-code"):
+@pytest.mark.parametrize(
+    ("log", "cause"),
+    [(("java.lang.IllegalStateException: no heap",), ": .*no heap"), ((), ""), (DriverError("no journal"), "")],
+)
+async def test_a_unit_that_fails_at_once_is_an_error_with_the_cause_from_its_log(tmp_path: Path, log, cause) -> None:
+    _, nodes = remote(tmp_path, process=[STOPPED, STOPPED, FAILED], log=[log])
+    with pytest.raises(DriverError, match=rf"opensearch\.service failed to start on .*exit-code\){cause}$"):
         await nodes.start(NODE)
 
 
@@ -61,7 +65,7 @@ async def test_a_unit_without_a_process_may_be_about_to_start_one(tmp_path: Path
     agent, nodes = remote(tmp_path, process=[STOPPED, *[prepares] * 1500, RUNS])  # it takes five minutes
     assert await nodes.start(NODE) == ProcessSeen(42, 1.5)
     restarts = UnitProcess(UnitState.STARTING, 0, None, "exit-code")
-    _, nodes = remote(tmp_path, process=[STOPPED, restarts])
+    _, nodes = remote(tmp_path, process=[STOPPED, restarts], log=[()])
     with pytest.raises(DriverError, match="systemd reports starting, exit-code"):
         await nodes.start(NODE)
 

@@ -31,6 +31,7 @@ from shardlift.images.archive import digest, is_gzip
 from shardlift.images.catalogue import Catalogue
 from shardlift.images.store import ImageStore
 from shardlift.model import EngineKind, HostReport, Image, Node, Rehearsal, Version
+from shardlift.text.log_cause import cause_in
 from shardlift.text.remedy import advise
 
 _BEGUN_S = 20.0  # from the request to start until systemd has a process
@@ -253,8 +254,11 @@ class Units(AgentKeeper, Revertible):
                 return seen
             prepares = look.state is UnitState.STARTING and look.result == "success"
             if look.state is UnitState.FAILED or now_s() > begun_s + (_PREPARED_S if prepares else _BEGUN_S):
+                cause = ""
+                with suppress(DriverError):  # the engine may have exited before the first query saw its process
+                    cause = cause_in(await self.log_tail(node))
                 raise DriverError(
-                    f"{unit} failed to start on {node.name}: systemd reports {look.state}, {look.result}",
+                    f"{unit} failed to start on {node.name} (systemd reports {look.state}, {look.result}){cause}",
                     remedy=advise("run `journalctl -u {}` on the host, fix the cause, then try again", unit),
                 )
             await asyncio.sleep(LOOK_S)

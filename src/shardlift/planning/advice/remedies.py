@@ -83,7 +83,8 @@ def _shards_limit(rule_input: RuleInput, name: str, index: IndexSeen | None) -> 
         requests.append(change_indices([name], {_INDEX_LIMIT: None}))
     if 0 < whole(settings.effective(_CLUSTER_LIMIT)) < len(rule_input.seen.shards):
         requests.append(lift_settings(settings, {_CLUSTER_LIMIT: -1}))
-    return f"add a data node, or {' and '.join(requests)}{_FOR_NOW}" if requests else "add a data node"
+    more = "add a data node"
+    return advise("{}, or {}{}", more, join_remedies(" and ", requests), _FOR_NOW) if requests else more
 
 
 def _enable(rule_input: RuleInput, name: str, index: IndexSeen | None) -> str:
