@@ -81,3 +81,9 @@ def test_finalize_is_refused_while_only_some_nodes_have_returned(template: Path)
     verdict = played(template, *mishaps, nodes=(NodeDraw(("ingest",), "zone-a", 2.0), BOTH))
     assert verdict.outcome == "rollback"
     assert any("may still need its rollback data" in line for line in verdict.transcript)
+
+
+def test_a_rollback_of_a_cluster_without_indices_violates_nothing(template: Path) -> None:
+    verdict = played(template, *at("upgrade 0", 0, Fault(0, "index deleted", "index-0")))
+    assert "FAULT index deleted index-0" in "\n".join(verdict.transcript)
+    assert verdict.outcome == "rollback"

@@ -49,7 +49,7 @@ class WayBackInvariants(Invariants):
         self._kept_at: datetime | None = None
         self._returns = self._undone = 0
         self._documents_at_stop: dict[Group, int] = {}
-        self._documents_found: dict[Group, int] = {}
+        self._documents_found: dict[Group, int] | None = None
         self._settings_at_stop: dict[tuple[str, str], str] = {}
         self._empty_canary: SimNode | None = None
 
@@ -104,7 +104,7 @@ class WayBackInvariants(Invariants):
             return
         self.note("-- the way back ends")
         nodes = self.world.nodes.values()
-        rolled_back = self._returning and self.status is TaskStatus.RUNNING and self._documents_found
+        rolled_back = self._returning and self.status is TaskStatus.RUNNING and self._documents_found is not None
         if len({node.image_id for node in nodes}) > 1:
             self.violated("the way back ends while only some nodes have the new version")
         elif self.changed and not (rolled_back or Wish.FINALIZE in self.asked):
@@ -164,7 +164,7 @@ class WayBackInvariants(Invariants):
         """Note what the cluster has as a node is kept. For the last one, that is what a rollback must bring back."""
         if self.changed:
             self.violated(f"the data of {name} is kept anew after a node has got the new version")
-        self._documents_at_stop, self._documents_found = self._documents(), {}
+        self._documents_at_stop, self._documents_found = self._documents(), None
         self._settings_at_stop, self._kept_at = dict(self.expected), self.clock.now()
         others = [one for one in self.world.nodes.values() if one.name != name and self.kept in one.kept]
         self._one_stop = not any(map(self._newer_than_kept, others))
