@@ -70,6 +70,6 @@ class Shelves:
 
     def _bulk(self, index: str, lines: Iterable[object]) -> None:
         content = "".join(f"{json.dumps(line)}\n" for line in lines)
-        needs_type = self.call("GET", "/")["version"]["number"].startswith("6.")
+        needs_type = any(version.startswith("6.") for version in self.versions())
         answer = self._client.post(f"/{index}{'/_doc' * needs_type}/_bulk", content=content, headers=_NDJSON)
         assert not answer.raise_for_status().json()["errors"], answer.text[:2000]

@@ -298,7 +298,7 @@ async def test_a_running_node_is_not_switched() -> None:
 async def test_the_error_names_what_is_missing() -> None:
     with open_home() as home:
         host = FakeHost(home)
-        with pytest.raises(DriverError, match="no engine"):
+        with pytest.raises(DriverError, match="is not installed"):
             await host.driver.start(host.node)
         with pytest.raises(UsageError, match="is not a valid directory name"):
             await host.driver.process(make_node("../../etc"))

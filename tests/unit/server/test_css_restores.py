@@ -73,7 +73,8 @@ async def test_the_page_keeps_a_refused_form_and_shows_the_restore_on_its_target
         assert 'id="error-chosen"' in wrong.text
         begun = await client.post("/clusters/books/restore", data=form | {"rename": "old-*"})
         assert begun.headers["location"] == f"/clusters/{spare.id}/snapshots"
-        assert "1 index from the snapshot saved. old-index-1." in (await client.get(begun.headers["location"])).text
+        page = await client.get(begun.headers["location"])
+        assert f"1 index from the snapshot saved into {spare.name}. old-index-1." in page.text
 
 
 async def test_an_administrator_replaces_an_index_through_css(world: World) -> None:

@@ -273,7 +273,7 @@ async def test_a_hop_and_its_task_begin_in_one_transaction(lab: Lab) -> None:
     await jobs.abort(job.id, at)
     await journal.end_job(job.id, JobStatus.SUCCESS)
     assert (await jobs.get(job.id)).status is JobStatus.ABORTED
-    with pytest.raises(BusyError, match="has ended"):
+    with pytest.raises(BusyError, match="no longer active"):
         await journal.begin_hop(now, three)
 
 
