@@ -232,11 +232,9 @@ class Driver(Hosts):
 
     async def leave_note(self, node: Node, lines: Sequence[str], *, key: str) -> None:
         """Leave these lines where a person finds them who wonders why the stopped node does not start."""
-        return
 
     async def check_installation(self, node: Node, image: Image, *, key: str) -> None:
         """Raise DriverError if `switch` could not begin: a package lock, or a full disk. Call it before the stop."""
-        return
 
     async def is_unchanged(self, node: Node, *, key: str) -> bool:
         """Return whether a failed `switch` has certainly left the node's release as it was, and is over."""
@@ -247,15 +245,12 @@ class Driver(Hosts):
 
         `node_id`: the engine's id of the node, or empty if unknown. It is the proof if the node is already down.
         """
-        return
 
     async def stop_dashboards(self) -> None:
         """Stop Kibana or Dashboards, if the driver manages them. Call it before they become incompatible."""
-        return
 
     async def finish_installation(self, *, key: str, timeout_s: float) -> None:
         """Once all nodes run one version, update what they share: common files, and Kibana or Dashboards."""
-        return
 
     @abstractmethod
     async def stop(self, node: Node, *, timeout_s: float) -> Stopped:
@@ -351,7 +346,6 @@ class Machines(Driver):
 
     async def follow_return(self, node: Node, host: NewHost, *, key: str) -> None:
         """Undo `follow_move`: the node is on its old host again."""
-        return
 
     async def write_forced(self, forced: ForcedZones, to_zones: Mapping[str, str], *, key: str) -> tuple[str, ...]:
         """Change the forced zones in each file that has them. Return a line for each node where this has failed."""

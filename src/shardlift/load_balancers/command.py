@@ -6,6 +6,7 @@ import asyncio
 import os
 import signal
 from contextlib import suppress
+from functools import partial
 
 from shardlift.errors import HookError
 from shardlift.load_balancers.protocol import WithoutStatus
@@ -42,7 +43,7 @@ class CommandHook(WithoutStatus):
                 env=visible_environment(),
                 start_new_session=True,
                 # uvloop has no `umask`. This function is safe here, because it takes no lock that a thread could hold.
-                preexec_fn=_usual_umask,
+                preexec_fn=partial(os.umask, USUAL_UMASK),
             )
         except OSError as error:
             raise HookError(
@@ -70,10 +71,6 @@ class CommandHook(WithoutStatus):
                 remedy="run it manually with the same arguments, fix it, then try again",
             )
         return f"{argv[0]} exited with code 0"
-
-
-def _usual_umask() -> None:
-    os.umask(USUAL_UMASK)
 
 
 async def _read(process: asyncio.subprocess.Process, tail: bytearray) -> None:

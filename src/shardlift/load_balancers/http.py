@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import ssl
-from typing import Any
 from urllib.parse import quote
 
 import httpx
@@ -35,17 +34,17 @@ class HttpHook(WithoutStatus):
         url = filled(hook.url, values, lambda value: quote(value, safe=""))
         failed = f"the traffic hook {hook.target} did not {action} {node.name}"
         place = address(url)
-        options: dict[str, Any] = {
-            "trust_env": False,
-            "follow_redirects": False,
-            "verify": self._verify,
-            "transport": self._transport,
-        }
         try:
             # The library limits each wait, and we limit the whole call. We close the answer without reading it.
             async with (
                 asyncio.timeout(hook.timeout_s),
-                httpx.AsyncClient(timeout=hook.timeout_s, **options) as client,
+                httpx.AsyncClient(
+                    timeout=hook.timeout_s,
+                    trust_env=False,
+                    follow_redirects=False,
+                    verify=self._verify,
+                    transport=self._transport,
+                ) as client,
                 client.stream(hook.method, url, json=values, headers=dict(hook.headers)) as answer,
             ):
                 status = answer.status_code

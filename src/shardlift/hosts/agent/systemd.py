@@ -334,7 +334,7 @@ def _plain(line: str) -> str:
     return text.rstrip("\\ ")
 
 
-def archive_of(files: Mapping[str, bytes]) -> bytes:
+def archive_of(files: Mapping[str, bytes], mode: int = 0o600) -> bytes:
     """Return the files as a tar archive, or nothing without files."""
     if not files:
         return b""
@@ -342,7 +342,7 @@ def archive_of(files: Mapping[str, bytes]) -> bytes:
     with tarfile.open(fileobj=made, mode="w") as archive:
         for name, content in files.items():
             entry = tarfile.TarInfo(name)
-            entry.size, entry.mode = len(content), 0o600
+            entry.size, entry.mode = len(content), mode
             archive.addfile(entry, BytesIO(content))
     return made.getvalue()
 

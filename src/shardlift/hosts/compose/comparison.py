@@ -7,7 +7,6 @@ from collections.abc import Awaitable, Callable, Sequence
 
 from shardlift.errors import DriverError
 from shardlift.hosts.compose.container import Container
-from shardlift.hosts.compose.helper import PULL_REMEDY
 from shardlift.hosts.compose.rehearsal import describe_failure
 from shardlift.hosts.compose.sandbox import Launch, NodeCopy
 from shardlift.hosts.compose.services import Services
@@ -42,7 +41,7 @@ class ComposeSandbox(Sandbox):
 
     async def room(self) -> Room:
         services, container = self._services, await self._services.require(self._node.service)
-        await services.docker.pull(services.helper_image, PULL_REMEDY)
+        await services.pull_helper()
         found = await services.make_helper(self._node, container).ask("room", "-")
         disk, free = (int(one) * 1024 for one in found.row("disk_kib", 2))
         release = (await services.images.read_contents(container.image_id, self._node.home)).release

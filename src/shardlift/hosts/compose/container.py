@@ -22,7 +22,6 @@ class Mount:
     kind: str
     source: str
     target: str
-    writable: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,10 +48,10 @@ class Container:
     def parse(cls, found: Mapping[str, Any]) -> Container:
         config, state, host = found["Config"], found["State"], found["HostConfig"]
         mounts = [
-            Mount(one["Type"], one.get("Name") or one["Source"], one["Destination"].rstrip("/"), one["RW"])
+            Mount(one["Type"], one.get("Name") or one["Source"], one["Destination"].rstrip("/"))
             for one in found["Mounts"]
         ]
-        mounts += [Mount("tmpfs", "", target.rstrip("/"), writable=True) for target in host.get("Tmpfs") or ()]
+        mounts += [Mount("tmpfs", "", target.rstrip("/")) for target in host.get("Tmpfs") or ()]
         return cls(
             id=found["Id"],
             name=found["Name"].removeprefix("/"),

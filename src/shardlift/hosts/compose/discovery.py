@@ -12,7 +12,7 @@ from dataclasses import replace
 from shardlift.errors import DriverError, UsageError
 from shardlift.hosts.at_once import on_each
 from shardlift.hosts.compose.container import LABEL, Container
-from shardlift.hosts.compose.docker import Docker, summarize_error
+from shardlift.hosts.compose.docker import Docker, build_error, summarize_error
 from shardlift.hosts.ssh.commands import SshHost
 from shardlift.model.access import ComposeNode, ComposeProject
 from shardlift.text.readable import some
@@ -70,10 +70,7 @@ async def probe_node(docker: Docker, container: Container) -> ComposeNode | None
     """Return the node that a running container has, or None. A setup service can have the same image, but no node."""
     processes = await docker.call(("docker", "top", container.id, "-o", "pid,args", "ww"))
     if processes.code and not re.search(r"(?i)is not running|is restarting|no such container", processes.stderr):
-        raise DriverError(
-            f"cannot list the processes of {container.service}: {summarize_error(processes)}",
-            remedy="fix the cause, then try again",
-        )
+        raise build_error(f"cannot list the processes of {container.service}", processes)
     paths = dict(_PATH_OPTION.findall(processes.stdout.decode(errors="replace")))
     if "home" not in paths:
         return None

@@ -83,9 +83,7 @@ class Docker:
         """Return the output of a command that must succeed. `action` completes "cannot ..." in the error."""
         result = await self.call(argv, stdin=stdin, timeout_s=timeout_s)
         if result.code:
-            raise DriverError(
-                f"{self.host.name}: cannot {action}: {summarize_error(result)}", remedy="fix the cause, then try again"
-            )
+            raise build_error(f"{self.host.name}: cannot {action}", result)
         return result.stdout
 
     def compose(self, *arguments: str, variables: Mapping[str, str] | None = None) -> tuple[str, ...]:
@@ -118,10 +116,7 @@ class Docker:
         if "no such object" in result.stderr.lower():  # it was removed between the two commands
             return await self.list_containers(*filters)
         if result.code:
-            raise DriverError(
-                f"{self.host.name}: cannot list containers: {summarize_error(result)}",
-                remedy="fix the cause, then try again",
-            )
+            raise build_error(f"{self.host.name}: cannot list containers", result)
         return tuple(map(Container.parse, json.loads(result.stdout)))
 
     async def list_services(self, service: str = "") -> tuple[Container, ...]:
@@ -132,10 +127,7 @@ class Docker:
         """Return the ID of a local image, or None."""
         result = await self.call(("docker", "image", "inspect", "--format", "{{.Id}}", image))
         if result.code and "no such" not in result.stderr.lower():
-            raise DriverError(
-                f"{self.host.name}: cannot inspect the image {image}: {summarize_error(result)}",
-                remedy="fix the cause, then try again",
-            )
+            raise build_error(f"{self.host.name}: cannot inspect the image {image}", result)
         return None if result.code else result.stdout.decode().strip()
 
     async def pull(
@@ -145,7 +137,7 @@ class Docker:
         if await self.find_image(image) is None:
             result = await self.call(("docker", "pull", "--quiet", image), timeout_s=LONG_TIMEOUT_S)
             if result.code:
-                raise DriverError(f"{self.host.name}: cannot pull {image}: {summarize_error(result)}", remedy=remedy)
+                raise build_error(f"{self.host.name}: cannot pull {image}", result, remedy)
 
     async def connect(self, service: str, port: int) -> socket.socket:
         """Open a TCP connection inside a service's container. Implements `Relay`, and so raises OSError."""
@@ -202,6 +194,10 @@ class Docker:
                 remedy="start Docker, then try again",
             )
         return result
+
+
+def build_error(problem: str, result: Completed, remedy: str = "fix the cause, then try again") -> DriverError:
+    return DriverError(f"{problem}: {summarize_error(result)}", remedy=remedy)
 
 
 def summarize_error(result: Completed) -> str:

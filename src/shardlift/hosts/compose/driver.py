@@ -9,7 +9,6 @@ from shardlift.errors import DriverError
 from shardlift.hosts.compose import checks, dashboards
 from shardlift.hosts.compose.comparison import ComposeSandbox
 from shardlift.hosts.compose.file_edit import FileEdit
-from shardlift.hosts.compose.helper import PULL_REMEDY
 from shardlift.hosts.compose.inspection import ComposeInspection
 from shardlift.hosts.compose.sandbox import NodeCopy
 from shardlift.hosts.compose.services import Services
@@ -220,7 +219,7 @@ class ComposeDriver(ComposeInspection, Revertible):
         del image
         services, service = self._services, self._get_place(node).service
         plan = (await self._require_upgrade(upgrade)).nodes[service]
-        await services.docker.pull(services.helper_image, PULL_REMEDY)
+        await services.pull_helper()
         await services.images.require_old(plan.old_image, plan.old_image_id)
         await services.project.rewrite(apply=plan.edits, dry_run=True)
         await self._plan_bootstrap_removal(node)

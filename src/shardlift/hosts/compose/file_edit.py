@@ -98,9 +98,8 @@ def _qualify(lines: Sequence[str]) -> list[tuple[str, ...]]:
     return qualified
 
 
-def _match(first: Sequence[str], second: Sequence[str]) -> list[tuple[int, int, int]]:
-    blocks = SequenceMatcher(None, _qualify(first), _qualify(second), autojunk=False).get_matching_blocks()
-    return [(block.a, block.b, block.size) for block in blocks]
+def _match(first: Sequence[str], second: Sequence[str]) -> Sequence[tuple[int, int, int]]:
+    return SequenceMatcher(None, _qualify(first), _qualify(second), autojunk=False).get_matching_blocks()
 
 
 def _find_hunks(before: list[str], after: list[str]) -> Iterator[tuple[int, int, list[str]]]:

@@ -45,21 +45,15 @@ class Helper(NodeAgent):
 
     async def save_image(self, key: str, image_id: str) -> str:
         """Add an image to the rollback data, and return the digest of the archive."""
-        argv = (
-            "bash",
-            "-o",
-            "pipefail",
-            "-c",
-            _SAVE_IMAGE,
-            "save",
-            image_id,
-            *self._build_command(("store-image", key)),
-        )
-        return self._checked(await self._docker.call(argv, timeout_s=LONG_TIMEOUT_S)).decode().strip()
+        return (await self._run_pipeline(_SAVE_IMAGE, ("save", image_id), "store-image", key)).decode().strip()
 
     async def load_image(self, key: str, digest: str) -> None:
-        argv = ("bash", "-o", "pipefail", "-c", _LOAD_IMAGE, "load", *self._build_command(("print-image", key, digest)))
-        self._checked(await self._docker.call(argv, timeout_s=LONG_TIMEOUT_S))
+        await self._run_pipeline(_LOAD_IMAGE, ("load",), "print-image", key, digest)
+
+    async def _run_pipeline(self, script: str, arguments: Sequence[str], *words: str) -> bytes:
+        """Run a script that gets these arguments, followed by the command for a verb."""
+        argv = ("bash", "-o", "pipefail", "-c", script, *arguments, *self._build_command(words))
+        return self._checked(await self._docker.call(argv, timeout_s=LONG_TIMEOUT_S))
 
     async def _run(self, words: Sequence[str], stdin: bytes, timeout_s: float) -> Completed:
         return await self._docker.call(self._build_command(words), stdin=stdin, timeout_s=timeout_s)

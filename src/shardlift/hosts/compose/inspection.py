@@ -9,7 +9,6 @@ from shardlift.errors import DriverError, NotFoundError
 from shardlift.hosts.activity import doing
 from shardlift.hosts.compose import checks
 from shardlift.hosts.compose.file_edit import File, FileEdit
-from shardlift.hosts.compose.helper import PULL_REMEDY
 from shardlift.hosts.compose.project import Sources
 from shardlift.hosts.compose.rehearsal import ComposeRehearsal
 from shardlift.hosts.compose.services import Services
@@ -162,7 +161,7 @@ class ComposeInspection(Hosts):
 
     async def _stage(self, upgrade: Upgrade | None) -> None:
         services = self._services
-        await services.docker.pull(services.helper_image, PULL_REMEDY)
+        await services.pull_helper()
         for service, plan in upgrade.plans.items() if upgrade else ():
             if await services.docker.find_image(plan.staged) is None:
                 with doing(service, f"{'building' if plan.image.builds else 'pulling'} {plan.new_image}"):

@@ -9,7 +9,7 @@ from shardlift.errors import DriverError
 from shardlift.hosts.activity import doing
 from shardlift.hosts.agent.keeper import rollback_key
 from shardlift.hosts.compose.driver import ComposeDriver
-from shardlift.hosts.compose.helper import PULL_REMEDY, Helper
+from shardlift.hosts.compose.helper import Helper
 from shardlift.hosts.compose.rehearsal import ComposeRehearsal
 from shardlift.hosts.compose.state import State
 from shardlift.hosts.compose.switching import require_undoable, switch_back
@@ -111,7 +111,7 @@ class ComposeKeeper(ComposeDriver, Keeper):
 
     async def _open_helper(self, node: Node, *, create: bool = True) -> Helper:
         services, place = self._services, self._get_place(node)
-        await services.docker.pull(services.helper_image, PULL_REMEDY)
+        await services.pull_helper()
         return (
             await services.open_helper(place)
             if create

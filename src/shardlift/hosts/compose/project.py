@@ -148,14 +148,5 @@ class Project:
             return "sh", "-c", _AS_OWNER, "file", script, file.path
         run = ("docker", "run", "--rm", "--interactive", "--network=none", "--user=0", "--security-opt=label=disable")
         path = posixpath.join("/mnt/config", file.path).rstrip("/")
-        return (
-            *run,
-            f"--volume={file.volume}:/mnt/config",
-            self._helper_image,
-            "sh",
-            "-c",
-            _AS_OWNER,
-            "file",
-            script,
-            path,
-        )
+        mount = f"--volume={file.volume}:/mnt/config"
+        return *run, mount, self._helper_image, *self._build_command(File(path), script)

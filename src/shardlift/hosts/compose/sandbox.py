@@ -6,17 +6,16 @@ deletes its data. The copy gets new volumes for data and configuration, and all 
 
 from __future__ import annotations
 
-import io
 import re
-import tarfile
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
 from shardlift.errors import DriverError
 from shardlift.hosts.agent.node import Answer, now_s, require_success
+from shardlift.hosts.agent.systemd import archive_of
 from shardlift.hosts.compose.container import Container, is_below
-from shardlift.hosts.compose.helper import PULL_REMEDY, build_program
+from shardlift.hosts.compose.helper import build_program
 from shardlift.hosts.compose.services import Services
 from shardlift.hosts.compose.settings_edits import Variables
 from shardlift.model.access import ComposeNode
@@ -57,7 +56,7 @@ class NodeCopy:
     async def create(self, container: Container, *, idle_s: int, free_mib: int) -> None:
         """Start the supervisor, with empty volumes. An earlier sandbox is removed."""
         await self.remove()
-        await self._docker.pull(self._services.helper_image, PULL_REMEDY)
+        await self._services.pull_helper()
         label, names = self._filter.removeprefix("label="), self._list_volumes()
         mounts = [
             f"--mount=type=volume,source={self._name}-{one},target=/sandbox/{one},volume-label={label}" for one in names
@@ -93,7 +92,8 @@ class NodeCopy:
         await docker.run_model(self._name, model, "up", "--no-start", action="create the copy of the node")
         if launch.files:
             copy = ("docker", "cp", "-", f"{name}:{self._node.config}")
-            await docker.run(*copy, action="configure the copy of the node", stdin=_pack(launch.files))
+            # Docker gives the files to root, and OpenSearch's entrypoint may append to them.
+            await docker.run(*copy, action="configure the copy of the node", stdin=archive_of(launch.files, 0o666))
         await docker.run("docker", "start", name, action="start the copy of the node")
         deadline_s = now_s() + launch.timeout_s
         while not Answer(await self.call("listens", str(launch.port))).text("result"):
@@ -153,14 +153,3 @@ class NodeCopy:
 def _escape(text: str) -> str:
     """Compose interpolates the model again."""
     return text.replace("$", "$$")
-
-
-def _pack(files: Mapping[str, bytes]) -> bytes:
-    """Docker gives the files to root, and OpenSearch's entrypoint may append to them."""
-    packed = io.BytesIO()
-    with tarfile.open(fileobj=packed, mode="w") as archive:
-        for name, content in files.items():
-            entry = tarfile.TarInfo(name)
-            entry.size, entry.mode = len(content), 0o666
-            archive.addfile(entry, io.BytesIO(content))
-    return packed.getvalue()

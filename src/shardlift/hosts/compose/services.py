@@ -13,9 +13,9 @@ import tarfile
 from shardlift.errors import DriverError
 from shardlift.hosts.agent.node import now_s
 from shardlift.hosts.compose.container import Container
-from shardlift.hosts.compose.docker import Docker, summarize_error
+from shardlift.hosts.compose.docker import Docker, build_error
 from shardlift.hosts.compose.file_edit import File
-from shardlift.hosts.compose.helper import Helper
+from shardlift.hosts.compose.helper import PULL_REMEDY, Helper
 from shardlift.hosts.compose.images import Images
 from shardlift.hosts.compose.project import Project, find_file
 from shardlift.hosts.compose.state import State, StateFile
@@ -52,6 +52,9 @@ class Services:
                 remedy=advise("create it with `docker compose up -d`, then try again"),
             )
         return container
+
+    async def pull_helper(self) -> None:
+        await self.docker.pull(self.helper_image, PULL_REMEDY)
 
     async def open_helper(self, node: ComposeNode) -> Helper:
         """Return the helper for a node's mounts. After `docker compose down`, a stopped container provides them."""
@@ -151,10 +154,7 @@ class Services:
         if result.code:
             if "no such" in result.stderr.lower() or "could not find" in result.stderr.lower():
                 return None
-            raise DriverError(
-                f"cannot read {path} in {container.service}: {summarize_error(result)}",
-                remedy="fix the cause, then try again",
-            )
+            raise build_error(f"cannot read {path} in {container.service}", result)
         with tarfile.open(fileobj=io.BytesIO(result.stdout)) as archive:
             content = archive.extractfile(archive.getmembers()[0])
             return None if content is None else content.read()

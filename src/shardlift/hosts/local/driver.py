@@ -26,7 +26,7 @@ from shardlift.hosts.local.render import yml_name
 from shardlift.hosts.local.this_machine import FolderAgent, ThisMachine, in_thread
 from shardlift.hosts.local.users import OTHERS, NodeUser, SystemUsers, owner
 from shardlift.hosts.protocol import Backup, ProcessSeen, Provisioner, Restored
-from shardlift.images.store import ImageStore, UnpackedImage
+from shardlift.images.store import ImageStore
 from shardlift.model import EngineKind, Image, NewHost, Node, PluginSeen
 
 T = TypeVar("T")
@@ -103,7 +103,13 @@ class LocalDriver(AgentKeeper, Provisioner):
 
     async def start(self, node: Node, *, bootstrap: tuple[str, ...] = ()) -> ProcessSeen:
         def command(paths: NodePaths) -> list[str]:
-            image, user = self._engine(paths), self._users.own(paths)
+            image_id = _current(paths)
+            if image_id is None:
+                raise DriverError(
+                    f"the engine of node {paths.root.name} is not installed at {paths.engine}",
+                    remedy="run the command on the machine that hosts the node",
+                )
+            image, user = self._store.unpacked(image_id), self._users.own(paths)
             program = image.path.absolute() / "bin" / str(image.engine)
             for path, what in ((program, "the engine"), (paths.config, "its configuration"), (paths.data, "its data")):
                 user.require(path, what)
@@ -276,15 +282,6 @@ class LocalDriver(AgentKeeper, Provisioner):
     def _java(self, image: jvm.NeedsJava, user: NodeUser) -> jvm.Jvm:
         chosen = jvm.choose(image, jvm.find(self._settings))
         return jvm.reachable(chosen, user, self._home / "jvms")
-
-    def _engine(self, paths: NodePaths) -> UnpackedImage:
-        image_id = _current(paths)
-        if image_id is None:
-            raise DriverError(
-                f"the engine of node {paths.root.name} is not installed at {paths.engine}",
-                remedy="run the command on the machine that hosts the node",
-            )
-        return self._store.unpacked(image_id)
 
     async def _change(self, verb: str, key: str, node: Node, *words: str) -> bool:
         """Run a verb of the agent, and return whether it had something to do."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import partial
 
 from shardlift.hosts.agent.moves import Footprint, PathSeen, Place, Row, SpareSeen
 from shardlift.model import Finding, Severity
@@ -15,28 +16,14 @@ _PACKAGED_MAP_COUNT = 262_144  # each package of the vendors sets at least this
 _SHARED = ("nfs", "cifs", "smb", "ceph", "fuse.", "glusterfs", "lustre", "gpfs", "gfs2", "ocfs2", "virtiofs", "9p")
 
 
-def blocks(host: str, reason: str, evidence: str, remedy: str) -> Finding:
+def _build_finding(severity: Severity, host: str, reason: str, evidence: str, remedy: str) -> Finding:
     return Finding(
-        RULE,
-        Severity.BLOCK,
-        host,
-        printable(reason),
-        printable(evidence),
-        printable(remedy),
-        commands=get_commands(remedy),
+        RULE, severity, host, printable(reason), printable(evidence), printable(remedy), commands=get_commands(remedy)
     )
 
 
-def warns(host: str, reason: str, evidence: str, remedy: str) -> Finding:
-    return Finding(
-        RULE,
-        Severity.WARN,
-        host,
-        printable(reason),
-        printable(evidence),
-        printable(remedy),
-        commands=get_commands(remedy),
-    )
+blocks = partial(_build_finding, Severity.BLOCK)
+warns = partial(_build_finding, Severity.WARN)
 
 
 def questions(old: Footprint) -> Iterator[Row]:

@@ -5,12 +5,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 
 from shardlift.errors import DriverError
 from shardlift.hosts.activity import doing
 from shardlift.hosts.agent.moves import SpareSeen
 from shardlift.hosts.agent.node import now_s
-from shardlift.hosts.agent.systemd import HostAgent
 from shardlift.hosts.at_once import on_each
 from shardlift.hosts.configuration.change import Change, decoded
 from shardlift.hosts.configuration.moved_settings import HOSTS_FILE, moved_file, with_forced
@@ -18,8 +18,6 @@ from shardlift.hosts.configuration.yaml_settings import SettingsFile
 from shardlift.hosts.moving.move import Files, Move, at, called_hosts, files_of, new_names
 from shardlift.hosts.protocol import Foreseen, HostUnreachableError, Machines
 from shardlift.hosts.ssh.units import Units
-from shardlift.images.catalogue import Catalogue
-from shardlift.images.store import ImageStore
 from shardlift.model import Access, Finding, ForcedZones, InstanceType, NewHost, Node, Severity
 from shardlift.text.remedy import advise, join_remedies
 
@@ -27,6 +25,7 @@ _PAUSE_S = 2.0
 _WITHOUT_DATA = (InstanceType.MASTER, InstanceType.CLIENT)
 
 
+@dataclass(eq=False, repr=False, kw_only=True)
 class RemoteHosts(Units, Machines):
     """The hosts of one adopted cluster.
 
@@ -35,18 +34,7 @@ class RemoteHosts(Units, Machines):
     `access`: how Shardlift calls the cluster, and so what it asks of a node's certificate.
     """
 
-    def __init__(
-        self,
-        nodes: Collection[Node],
-        units: Mapping[str, str],
-        agent_of: Callable[[str], HostAgent],
-        catalogue: Catalogue,
-        images: ImageStore,
-        *,
-        access: Access | None = None,
-    ) -> None:
-        super().__init__(nodes, units, agent_of, catalogue, images)
-        self._access = access
+    access: Access | None = None
 
     async def survey(self, node: Node, host: str) -> NewHost:
         """Ask a spare host. Raises DriverError if the node cannot move there."""
@@ -73,7 +61,7 @@ class RemoteHosts(Units, Machines):
             raise DriverError(f"{node.name} cannot move to {host}: {problem[0]}", remedy=problem[1])
         if found.address != host:  # from now on, Shardlift connects there by the address
             await self.agent_of(found.address).survey(model.address, folder)
-        names = await new_names(self, node.address, found.address, model, called_hosts(self._access))
+        names = await new_names(self, node.address, found.address, model, called_hosts(self.access))
         lent = "" if model is node else model.name
         return NewHost(host, node.address, found.address, found.free_bytes, lent, names=tuple(names.items()))
 
@@ -167,7 +155,7 @@ class RemoteHosts(Units, Machines):
 
     async def _move(self, node: Node, host: NewHost, zone: str | None) -> Move:
         model = next(one for one in self._nodes if one.name == host.model) if host.model else at(node, host.source)
-        return await Move.read(self, node, host, zone, model=model, access=self._access)
+        return await Move.read(self, node, host, zone, model=model, access=self.access)
 
     async def _files(self, nodes: Sequence[Node]) -> dict[str, Files]:
         found = await on_each(nodes, lambda node: files_of(self, node))
@@ -191,7 +179,7 @@ class RemoteHosts(Units, Machines):
         await self.agent(node).set_enabled(key, self.unit(node), enabled=enabled)
 
     async def reboot_problem(self, nodes: Collection[Node]) -> str | None:
-        if self._access is not None and self._access.ssh is not None and self._access.ssh.machine:
+        if self.access is not None and self.access.ssh is not None and self.access.ssh.machine:
             return "Shardlift itself is running on this machine"
         for node in nodes:
             if others := await self.agent(node).neighbours(self.unit(node)):

@@ -13,7 +13,6 @@ from collections.abc import Mapping
 from shardlift.config.reading import content_of, text_of
 from shardlift.errors import DriverError, UsageError
 from shardlift.hosts.agent.node import NodeAgent
-from shardlift.hosts.protocol import Completed
 from shardlift.system.program import Ended, one_line, said
 
 _LOOK_S = 0.5
@@ -74,9 +73,9 @@ async def run_script(
     """
     variables = [f"{variable}={value}" for variable, value in environment.items()]
     words = [key, hashlib.sha256(script).hexdigest(), f"{timeout_s:.0f}", *variables]
-    _checked(await _shell(agent, _BEGIN, *words, stdin=script), name)
+    await _shell(agent, name, _BEGIN, *words, stdin=script)
     while True:  # `timeout` ends the script
-        state, _, output = _checked(await _shell(agent, _LOOK, key), name).partition("\n")
+        state, _, output = (await _shell(agent, name, _LOOK, key)).partition("\n")
         if state == "runs":
             await asyncio.sleep(_LOOK_S)
             continue
@@ -97,11 +96,8 @@ async def forget_script(agent: NodeAgent, key: str) -> None:
     await agent.as_user(["sh", "-c", 'rm -rf "$HOME/.cache/shardlift/$1"', "sh", key])
 
 
-async def _shell(agent: NodeAgent, program: str, *words: str, stdin: bytes = b"") -> Completed:
-    return await agent.as_user(["sh", "-c", _FOLDER + program, "sh", *words], stdin)
-
-
-def _checked(ended: Completed, name: str) -> str:
+async def _shell(agent: NodeAgent, name: str, program: str, *words: str, stdin: bytes = b"") -> str:
+    ended = await agent.as_user(["sh", "-c", _FOLDER + program, "sh", *words], stdin)
     if ended.code:
         raise DriverError(
             f"the script cannot run on {name}: "

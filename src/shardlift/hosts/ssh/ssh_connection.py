@@ -396,8 +396,8 @@ class _Setup:
         remedy = advise(
             "make sure that `{}` works without a prompt for Shardlift's user, then try again", self._by_hand()
         )
-        keys = self.options.get("client_keys") or map(str, _expanded("~/.ssh").glob("id_*"))
-        for key in filter(_has_passphrase, keys):
+        keys = self.options.get("client_keys") or map(str, Path("~/.ssh").expanduser().glob("id_*"))
+        if key := next(filter(_has_passphrase, keys), None):
             remedy = advise(
                 "the key {} has a passphrase. Run `{}`, and start Shardlift with the same SSH_AUTH_SOCK. If that "
                 "does not help, {}",
@@ -405,7 +405,6 @@ class _Setup:
                 command("ssh-add {}", key),
                 remedy,
             )
-            break
         return DriverError(f"{self.to.host} rejected the SSH login of {self.found.username}", remedy=remedy)
 
     def _by_hand(self) -> str:
@@ -453,11 +452,8 @@ def _parsed(files: tuple[tuple[str, int], ...]) -> asyncssh.SSHKnownHosts:
 
 
 def _existing(paths: Iterable[str]) -> tuple[str, ...]:
-    return tuple(str(path) for path in map(_expanded, paths) if path.is_file())
-
-
-def _expanded(path: str) -> Path:
-    return Path(path).expanduser()
+    expanded = (Path(path).expanduser() for path in paths)
+    return tuple(str(path) for path in expanded if path.is_file())
 
 
 def _has_passphrase(key: str) -> bool:

@@ -8,7 +8,7 @@ import asyncio
 from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 
@@ -44,28 +44,24 @@ _RELEASES = frozenset({"deb", "rpm", "tar"})
 _PROPOSED = (".dpkg-dist", ".rpmnew")
 
 
+@dataclass(eq=False, repr=False)
 class Units(AgentKeeper, Revertible):
-    """The nodes of one cluster. `units`: the systemd unit of each node, by its name.
+    """The nodes of one cluster. `_units`: the systemd unit of each node, by its name.
 
     `agent_of` returns the agent of the host with this address.
     """
 
     inspects = True
 
-    def __init__(
-        self,
-        nodes: Collection[Node],
-        units: Mapping[str, str],
-        agent_of: Callable[[str], HostAgent],
-        catalogue: Catalogue,
-        images: ImageStore,
-    ) -> None:
-        self._nodes = tuple(nodes)
-        self._hosts = {node.address: node for node in nodes}
-        self._units = units
-        self.agent_of = agent_of
-        self._catalogue = catalogue
-        self._images = images
+    _nodes: Collection[Node]
+    _units: Mapping[str, str]
+    agent_of: Callable[[str], HostAgent]
+    _catalogue: Catalogue
+    _images: ImageStore
+
+    def __post_init__(self) -> None:
+        self._nodes = tuple(self._nodes)
+        self._hosts = {node.address: node for node in self._nodes}
         self._defaults: dict[tuple[str, Version, str], bytes] = {}  # files as releases bring them, by node
         self._kinds: dict[str, str] = {}  # deb, rpm or archive, by node
         self._turns = defaultdict[str, asyncio.Lock](asyncio.Lock)  # a host installs for one node at a time
