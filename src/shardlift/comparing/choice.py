@@ -189,15 +189,11 @@ def unusable(index: IndexSeen, patterns: Sequence[str] = ()) -> str:
     """Return why the index is not copied, empty if it may be. `patterns`: those of `--indices`."""
     if private(index):
         return "system indices are never copied"
-    if index.name.startswith(_PLUGIN_LOGS) and not any(_names_plugin_log(one, index.name) for one in patterns):
+    if index.name.startswith(_PLUGIN_LOGS) and not any(one != "*" and fits(index.name, one) for one in patterns):
         return "audit logs and query insights are not application data"
     if index.closed:
         return "it is closed"
     return "it reads from a snapshot" if index.searchable_snapshot else ""
-
-
-def _names_plugin_log(pattern: str, index: str) -> bool:
-    return pattern != "*" and fits(index, pattern)
 
 
 def _varied(names: Iterable[str]) -> list[str]:

@@ -62,7 +62,8 @@ def made_for(index: Described, hits: Hits, coverage: Coverage) -> list[Query]:
     found += [each for each in general if coverage.admits(each, settings, bool(sources))]
     for one in fields:
         values = one.values(sources)
-        made = [*_BY_TYPE.get(one.type, _none)(one.path, values), *_of_special_field(one, values, sources)]
+        by_type = _BY_TYPE[one.type](one.path, values) if one.type in _BY_TYPE else ()
+        made = [*by_type, *_of_special_field(one, values, sources)]
         # Whether a field exists depends on its data, such as a text without tokens.
         for label, plain in [("exists", _where({"exists": {"field": one.path}})), *made]:
             each = query(label, body, one.path) if (body := _inside(one.nested, plain)) else None
@@ -134,10 +135,6 @@ def _of_index(fields: Sequence[Field], sources: Sequence[Mapping[str, Any]]) -> 
             yield "term beside match in should", _where({"bool": {"should": [wanted, term]}}, size=100)
         yield "match with a filter", _where({"bool": {"must": match, "filter": term}})
         yield "must_not", _where({"bool": {"must": match, "must_not": term}})
-
-
-def _none(_path: str, _values: Sequence[Any]) -> _Made:
-    return iter(())
 
 
 def _text(path: str, values: Sequence[Any]) -> _Made:

@@ -147,17 +147,10 @@ def unreachable(url: str, error: BaseException) -> UsageError:
         remedy = f"if the cluster uses TLS, specify https://{parts.netloc}{parts.path}"
     else:
         reason, remedy = f"{tried} closed the connection: {_reason(error)}", "check the URL, and the node's log"
-    hint = _usual_port(url) if isinstance(error, ConnectionRefusedError | TimeoutError) else ""
-    return UsageError(reason, field="URL", value=url, remedy=hint or remedy)
-
-
-def _usual_port(url: str) -> str:
-    """Return the remedy for a URL without a port, else an empty text."""
-    parts = urlsplit(url)
-    if parts.port:
-        return ""
-    usual = parts._replace(netloc=f"{address(url).rpartition(':')[0]}:9200").geturl()
-    return f"the URL has no port, and nodes usually listen on 9200: try {usual}"
+    if isinstance(error, ConnectionRefusedError | TimeoutError) and not parts.port:
+        usual = parts._replace(netloc=f"{place.rpartition(':')[0]}:9200").geturl()
+        remedy = f"the URL has no port, and nodes usually listen on 9200: try {usual}"
+    return UsageError(reason, field="URL", value=url, remedy=remedy)
 
 
 async def cluster_name(transport: Transport) -> str:
@@ -210,24 +203,19 @@ def _unavailable(url: str, status: int) -> UsageError:
 
 
 def _untrusted(url: str, error: ssl.SSLCertVerificationError) -> UsageError:
-    host = urlsplit(url).hostname
-    match error.verify_code:
-        case code if code == _EXPIRED:
-            reason, remedy = (
-                "has expired",
-                "renew it on the node; until then, use --fingerprint or --insecure to accept it",
-            )
-        case code if code == _NOT_YET_VALID:
-            reason, remedy = "is not valid yet", "compare the clocks of this machine and the node"
-        case code if code in {_WRONG_NAME, _WRONG_ADDRESS}:
-            reason = f"is not valid for {host}"
-            remedy = "use a name that is in the certificate, or pin it with --fingerprint"
-        case _:
-            reason = f"is signed by an untrusted CA ({error.verify_message})"
-            remedy = (
-                "specify the CA certificate with --ca FILE (Elasticsearch: config/certs/http_ca.crt), or use "
-                "--fingerprint"
-            )
+    if error.verify_code == _EXPIRED:
+        reason = "has expired"
+        remedy = "renew it on the node; until then, use --fingerprint or --insecure to accept it"
+    elif error.verify_code == _NOT_YET_VALID:
+        reason, remedy = "is not valid yet", "compare the clocks of this machine and the node"
+    elif error.verify_code in {_WRONG_NAME, _WRONG_ADDRESS}:
+        reason = f"is not valid for {urlsplit(url).hostname}"
+        remedy = "use a name that is in the certificate, or pin it with --fingerprint"
+    else:
+        reason = f"is signed by an untrusted CA ({error.verify_message})"
+        remedy = (
+            "specify the CA certificate with --ca FILE (Elasticsearch: config/certs/http_ca.crt), or use --fingerprint"
+        )
     return UsageError(f"the certificate of {with_port(url)} {reason}", field="URL", value=url, remedy=remedy)
 
 

@@ -2,18 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
+from typing import Any, Protocol, TypeVar
 from urllib.parse import quote
 
 from shardlift.model import Health, IndexBody, Move, ShardCopy
 
+T = TypeVar("T")
+
 _VOTING_TIMEOUT = "4s"  # an election takes about one second
 _FLUSH_PATIENCE_S = 120.0
-_STATE_PATIENCE_S = 50.0  # a master builds the mappings of all indices, though the filter drops them
+STATE_PATIENCE_S = 50.0  # a master builds the mappings of all indices, though the filter drops them
 _PAUSE_S = 120
 _SCROLL = "10m"
 _MISSING = frozenset({404})
+_NAMES_LENGTH_MAX = 3000  # a request's first line may have 4096 characters
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,6 +38,12 @@ class Call:
     patience_s: float = 0
     master: bool = False
     empty: bool = False
+
+
+class Ask(Protocol):
+    """Sends a call, and reads the answer. Raises EngineError."""
+
+    def __call__(self, call: Call, read: Callable[[Any], T], /) -> Awaitable[T]: ...
 
 
 class CallError(Exception):
@@ -88,8 +98,24 @@ _STATS_FIELDS = (
 _WORK = ("*reindex*", "*byquery*", "*forcemerge*", "*resize*", "*shrink*")
 
 
-def _fields(prefix: str, names: tuple[str, ...]) -> str:
+def join_fields(prefix: str, names: tuple[str, ...]) -> str:
     return ",".join(prefix + name for name in names)
+
+
+def join_names(names: Iterable[str]) -> str:
+    return ",".join(quote(name, safe="") for name in names)
+
+
+def split_names(names: Iterable[str], count_max: int) -> Iterator[list[str]]:
+    """Yield the names in groups that fit into the path of one request."""
+    page: list[str] = []
+    for name in names:
+        if page and (len(page) == count_max or len(join_names([*page, name])) > _NAMES_LENGTH_MAX):
+            yield page
+            page = []
+        page.append(name)
+    if page:
+        yield page
 
 
 ROOT = Call("GET", "/")
@@ -98,11 +124,11 @@ ELECTED = Call("GET", "/_cluster/state/master_node,nodes", {"filter_path": "mast
 MEMBERS = Call(
     "GET",
     "/_cluster/state/master_node,nodes",
-    {"filter_path": "master_node,cluster_manager_node," + _fields("nodes.*.", _MEMBER_FIELDS)},
+    {"filter_path": "master_node,cluster_manager_node," + join_fields("nodes.*.", _MEMBER_FIELDS)},
     master=True,
 )
 NODES = Call(
-    "GET", "/_nodes/jvm,os,plugins,settings", {"filter_path": _fields("nodes.*.", _NODE_FIELDS), "timeout": "3s"}
+    "GET", "/_nodes/jvm,os,plugins,settings", {"filter_path": join_fields("nodes.*.", _NODE_FIELDS), "timeout": "3s"}
 )
 # How others reach each node, and where it runs. Only settings of the configuration file, without defaults.
 PLACES = Call(
@@ -116,7 +142,7 @@ PLACES = Call(
 JVM_ARGUMENTS = Call(
     "GET",
     "/_nodes/jvm",
-    {"filter_path": _fields("nodes.*.", ("name", "jvm.pid", "jvm.input_arguments")), "timeout": "3s"},
+    {"filter_path": join_fields("nodes.*.", ("name", "jvm.pid", "jvm.input_arguments")), "timeout": "3s"},
 )
 MOUNTS = Call("GET", "/_nodes/stats/fs", {"filter_path": "nodes.*.name,nodes.*.fs.data", "timeout": "3s"})
 VERSIONS = Call("GET", "/_nodes/_all/none", {"filter_path": "nodes.*.version", "timeout": "3s"})
@@ -125,7 +151,7 @@ OWN_NAME = Call("GET", "/_nodes/_local/none", {"filter_path": "nodes.*.name"})
 STATS = Call(
     "GET",
     "/_nodes/stats/fs,process,os,jvm,thread_pool,indices/search,indexing",
-    {"filter_path": _fields("nodes.*.", _STATS_FIELDS), "timeout": "3s"},
+    {"filter_path": join_fields("nodes.*.", _STATS_FIELDS), "timeout": "3s"},
 )
 # The same with the size of each copy. `_cat/shards` also has the sizes, but each node computes all statistics for it.
 STATS_WITH_SIZES = Call(
@@ -140,7 +166,7 @@ STATS_WITH_SIZES = Call(
 ROUTING = Call(
     "GET",
     "/_cluster/state/nodes,routing_table",
-    {"filter_path": "nodes.*.name," + _fields(_COPY, _COPY_FIELDS)},
+    {"filter_path": "nodes.*.name," + join_fields(_COPY, _COPY_FIELDS)},
     master=True,
 )
 # Running work of machine learning and transforms, and whether an upgrade mode has paused it.
@@ -163,8 +189,8 @@ _TEMPLATE_FIELDS = (
 JOBS = Call(
     "GET",
     "/_cluster/state/metadata",
-    {"filter_path": _fields("metadata.", _JOB_FIELDS)},
-    patience_s=_STATE_PATIENCE_S,
+    {"filter_path": join_fields("metadata.", _JOB_FIELDS)},
+    patience_s=STATE_PATIENCE_S,
     master=True,
 )
 VOTING = Call("GET", "/_cluster/state/metadata", {"filter_path": "metadata.cluster_coordination"}, master=True)
@@ -201,7 +227,7 @@ RUNNING_WORK = Call(
         "actions": ",".join(_WORK),
         "group_by": "none",
         "timeout": "3s",
-        "filter_path": _fields("tasks.", ("node", "id", "action", "parent_task_id")) + ",node_failures.type",
+        "filter_path": join_fields("tasks.", ("node", "id", "action", "parent_task_id")) + ",node_failures.type",
     },
 )
 DANGLING = Call("GET", "/_dangling", {"filter_path": "dangling_indices.index_name,_nodes.failed"})
@@ -215,9 +241,9 @@ def metadata(*, templates: bool) -> Call:
     """The state lists all indices, also hidden and protected ones, whatever indices the login may read."""
     fields = _METADATA_FIELDS + (_TEMPLATE_FIELDS if templates else ())
     # Beats writes a thousand names into this setting of each index, and no rule reads it.
-    wanted = f"{_fields('metadata.', fields)},-metadata.indices.*.settings.*default_field"
+    wanted = f"{join_fields('metadata.', fields)},-metadata.indices.*.settings.*default_field"
     params = {"flat_settings": "true", "filter_path": wanted}
-    return Call("GET", "/_cluster/state/metadata", params, patience_s=_STATE_PATIENCE_S, master=True)
+    return Call("GET", "/_cluster/state/metadata", params, patience_s=STATE_PATIENCE_S, master=True)
 
 
 def heard_of(node: str) -> Call:
@@ -229,7 +255,7 @@ def retained(node: str) -> Call:
     return Call(
         "GET",
         f"/_nodes/{quote(node, safe='')}/stats/indices/docs,store",
-        {"level": "shards", "filter_path": f"nodes.*.timestamp,{_fields(_RETAINED, _RETAINED_FIELDS)}"},
+        {"level": "shards", "filter_path": f"nodes.*.timestamp,{join_fields(_RETAINED, _RETAINED_FIELDS)}"},
     )
 
 
@@ -350,7 +376,7 @@ WRITE_TASKS = Call(
         "actions": "indices:data/write/bulk[s]*",  # what a node does for one shard, for each kind of write
         "detailed": "true",
         "group_by": "none",
-        "filter_path": _fields("tasks.", ("node", "id", "description")) + ",node_failures.type",
+        "filter_path": join_fields("tasks.", ("node", "id", "description")) + ",node_failures.type",
     },
 )
 
@@ -361,7 +387,7 @@ REINDEX_TASKS = Call(
         "actions": "*data/write/reindex",
         "detailed": "true",
         "group_by": "none",
-        "filter_path": _fields("tasks.", ("node", "id", "description", "parent_task_id")) + ",node_failures.type",
+        "filter_path": join_fields("tasks.", ("node", "id", "description", "parent_task_id")) + ",node_failures.type",
     },
 )
 
@@ -424,9 +450,9 @@ def _index(name: str) -> str:
     return f"/{quote(name, safe='')}"
 
 
-def recoveries(*, hidden_and_closed: bool) -> Call:
+def recoveries(fields: tuple[str, ...] = _RECOVERY_FIELDS, *, hidden_and_closed: bool) -> Call:
     """List all recoveries of the present copies. Without `hidden_and_closed`, the engine omits hidden indices."""
-    params = {"filter_path": _fields(_RECOVERY, _RECOVERY_FIELDS)}
+    params = {"filter_path": join_fields(_RECOVERY, fields)}
     if hidden_and_closed:
         params["expand_wildcards"] = "all"
     return Call("GET", "/_recovery", params)

@@ -9,11 +9,11 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import replace
 from http import HTTPStatus
-from typing import Any, TypeVar
+from typing import TypeVar
 from urllib.parse import quote
 
 from shardlift.engine import calls, parse
-from shardlift.engine.calls import Call
+from shardlift.engine.calls import Ask, Call
 from shardlift.engine.transport import Json, error_reason
 from shardlift.errors import EngineError
 from shardlift.model import EngineKind
@@ -49,9 +49,7 @@ ISM_MANAGED = Call("GET", "/_plugins/_ism/explain", {"size": str(_SEARCH_SIZE_MA
 class RestObjects:
     """Implements `engine.protocol.Objects`. `closed_count`: whether a call may include closed indices."""
 
-    def __init__(
-        self, ask: Callable[[Call, Callable[[Any], Any]], Awaitable[Any]], closed_count: Callable[[], Awaitable[bool]]
-    ) -> None:
+    def __init__(self, ask: Ask, closed_count: Callable[[], Awaitable[bool]]) -> None:
         self._ask = ask
         self._closed_count = closed_count
 
@@ -60,13 +58,12 @@ class RestObjects:
 
         async def if_readable(call: Call, read: Callable[[Json], T], what: str) -> T | None:
             try:
-                result: T = await self._ask(call, read)
+                return await self._ask(call, read)
             except EngineError:  # usually 403, but ISM's own index may be what the disaster has damaged
                 unreadable.append(what)
                 return None
-            return result
 
-        found: ClusterObjects = await self._ask(STATE, objects_of)
+        found = await self._ask(STATE, objects_of)
         call = aliases_call(hidden=await self._closed_count())
         defined = await if_readable(call, alias_definitions, "alias definitions") or {}
         aliases = {

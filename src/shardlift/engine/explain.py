@@ -7,11 +7,9 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator
-from typing import Any
 
+from shardlift.engine.parse import Json
 from shardlift.model import Decision, Explanation, Move, MoveVerdict, ShardCopy
-
-Json = Any
 
 _SETTING = re.compile(r"\[((?:cluster|index)\.routing\.allocation\.[\w.]{1,200})")
 _FILTER = re.compile(r'filters \[([\w.-]{1,200}):"[^"]{0,10000}"\]')

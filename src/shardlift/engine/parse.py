@@ -72,6 +72,7 @@ _UNFINISHED = re.compile(r"-(alpha|beta|rc)\d")
 
 def _member(node_id: str, entry: Json, own: Json) -> NodeSeen:
     version = Version.parse(own["version"])
+    plugins = (PluginSeen(plugin["name"], str(plugin["version"])) for plugin in own.get("plugins", ()))
     return NodeSeen(
         name=entry["name"],
         id=node_id,
@@ -81,12 +82,7 @@ def _member(node_id: str, entry: Json, own: Json) -> NodeSeen:
         version=version,
         roles=frozenset(own.get("roles", ())),
         attributes={str(key): str(value) for key, value in own.get("attributes", {}).items()},
-        plugins=tuple(
-            sorted(
-                (PluginSeen(plugin["name"], str(plugin["version"])) for plugin in own.get("plugins", ())),
-                key=lambda plugin: plugin.name,
-            )
-        ),
+        plugins=tuple(sorted(plugins, key=lambda plugin: plugin.name)),
         started_at_ms=own.get("jvm", {}).get("start_time_in_millis"),
         installed_as=str(own.get("build_type", "")),
         unfinished=_UNFINISHED.search(own["version"]) is not None,
@@ -103,7 +99,7 @@ def places(info: Json) -> dict[str, tuple[str, int, Mapping[str, str]]]:
     found: dict[str, tuple[str, int, Mapping[str, str]]] = {}
     for node in info["nodes"].values():
         address = str(_at(node, "http").get("publish_address", "")).rpartition("/")[2]
-        folders = {str(name): _words(value) for name, value in _at(node, "settings", "path").items()}
+        folders = {str(name): flat_value(value) for name, value in _at(node, "settings", "path").items()}
         found[str(node["name"])] = address, int(_at(node, "jvm").get("pid", 0)), folders
     return found
 
@@ -129,10 +125,6 @@ def data_mounts(stats: Json) -> dict[str, tuple[DataMount, ...]]:
     }
 
 
-def _words(value: object) -> str:
-    return ",".join(map(str, value)) if isinstance(value, list) else str(value)
-
-
 # Elasticsearch 7.10 reports this version for an OpenSearch 1.x node in its cluster, because that node pretends it.
 _DISGUISE = Version(7, 10, 2)
 
@@ -144,12 +136,8 @@ def disguised(nodes: tuple[NodeSeen, ...]) -> tuple[str, ...]:
 
 def with_own_versions(nodes: tuple[NodeSeen, ...], own: Mapping[str, Version | None]) -> tuple[NodeSeen, ...]:
     """Return the nodes with the versions that they reported themselves. Omits nodes that did not answer (None)."""
-    seen = []
-    for node in nodes:
-        version = own.get(node.name, node.version)
-        if version is not None:
-            seen.append(replace(node, version=version, engine=engine_of(version)))
-    return tuple(seen)
+    seen = ((node, own.get(node.name, node.version)) for node in nodes)
+    return tuple(replace(node, version=its, engine=engine_of(its)) for node, its in seen if its is not None)
 
 
 def with_load(nodes: tuple[NodeSeen, ...], stats: Json) -> tuple[NodeSeen, ...]:
@@ -160,13 +148,14 @@ def with_load(nodes: tuple[NodeSeen, ...], stats: Json) -> tuple[NodeSeen, ...]:
 
 def _loaded(node: NodeSeen, stats: Json) -> NodeSeen:
     disk = _at(stats, "fs", "total")
+    load = _at(stats, "os", "cpu", "load_average").get("1m")
     return replace(
         node,
         disk_total_bytes=_known(disk.get("total_in_bytes")),
         disk_available_bytes=_known(disk.get("available_in_bytes")),
         heap_used_percent=_known(_at(stats, "jvm", "mem").get("heap_used_percent")),
         cpu_percent=_known(_at(stats, "process", "cpu").get("percent")),
-        load_1m=_load_1m(stats),
+        load_1m=float(load) if isinstance(load, int | float) and load >= 0 else None,
         search_queue=_known(_at(stats, "thread_pool", "search").get("queue")),
         write_queue=_known(_at(stats, "thread_pool", "write").get("queue")),
         search_total=_known(_at(stats, "indices", "search").get("query_total")),
@@ -191,11 +180,6 @@ def configured(info: Json, key: str) -> dict[str, str | None]:
 
 def _processors(os: Mapping[str, Any]) -> int | None:
     return _known(os.get("allocated_processors")) or _known(os.get("available_processors"))
-
-
-def _load_1m(stats: Json) -> float | None:
-    value = _at(stats, "os", "cpu", "load_average").get("1m")
-    return float(value) if isinstance(value, int | float) and value >= 0 else None
 
 
 def _at(value: Json, *path: str) -> Mapping[str, Any]:

@@ -7,18 +7,17 @@ A call that fails leaves its part unknown, because a login that may only read la
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from datetime import datetime
-from typing import Any, Protocol, TypeVar
+from typing import Any, TypeVar
 
-from shardlift.engine.calls import JVM_ARGUMENTS, MOUNTS, STATS, Call
-from shardlift.engine.parse import data_mounts, flat_value, started_by_image
+from shardlift.engine.calls import JVM_ARGUMENTS, MOUNTS, STATS, Ask, Call
+from shardlift.engine.parse import Json, data_mounts, flat_value, started_by_image
 from shardlift.errors import EngineError
 from shardlift.model import Deprecation, EngineKind, HostSeen, NodeSeen, Readiness, TemplateSeen, Version
 
 T = TypeVar("T")
-Json = Any
 
 _SECURITY_PLUGIN = "opensearch-security"
 _FIELDS = ("level", "message", "url", "resolve_during_rolling_upgrade", "_meta.reindex_required", "_meta.actions")
@@ -49,12 +48,6 @@ CERTIFICATES = Call("GET", "/_ssl/certificates")
 AGENTS = Call("GET", "/_nodes/_local/stats/http", {"filter_path": "nodes.*.http.clients.agent"})
 # This call changes nothing. It says whether the older format could be converted: 400 if the format is new already.
 SECURITY = Call("GET", "/_plugins/_security/api/validate", answers=frozenset({400, 500}))
-
-
-class Ask(Protocol):
-    """Sends a call, and reads the answer. Raises EngineError."""
-
-    def __call__(self, call: Call, read: Callable[[Any], T], /) -> Awaitable[T]: ...
 
 
 async def read_readiness(ask: Ask, nodes: tuple[NodeSeen, ...], known: tuple[TemplateSeen, ...]) -> Readiness:

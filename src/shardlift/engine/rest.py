@@ -7,10 +7,10 @@ pure functions of `engine.parse` read the answers. We know from the version what
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import replace
 from datetime import UTC, datetime
-from typing import Any, Self, TypeVar
+from typing import Any, TypeVar
 
 from shardlift.engine import calls, explain, parse
 from shardlift.engine.access import cluster_name, tls_context
@@ -85,12 +85,6 @@ class RestEngine(RestSnapshots, Engine):
         self._with_state: bool | None = None
         self._has_read_names = False
         self._closed_have_shards = False  # once true, it stays so, because nodes are only upgraded
-
-    async def __aenter__(self) -> Self:
-        return self
-
-    async def __aexit__(self, *_exc: object) -> None:
-        await self.close()
 
     async def observe(
         self, *, readiness: bool = False, backups: bool = False, abandoned: tuple[AbandonedHistory, ...] = ()
@@ -348,8 +342,7 @@ class RestEngine(RestSnapshots, Engine):
         """Return the dangling indices. None if some node is too old to list them."""
         if any(node.engine is EngineKind.ELASTICSEARCH and node.version < _FIRST_DANGLING for node in nodes):
             return None
-        found: tuple[str, ...] | None = await self._or_none(self._ask(calls.DANGLING, parse.dangling))
-        return found
+        return await self._or_none(self._ask(calls.DANGLING, parse.dangling))
 
     async def _closed_count(self) -> bool:
         if not self._closed_have_shards:
@@ -366,7 +359,7 @@ class RestEngine(RestSnapshots, Engine):
         body = await self._transport.ask(call)
         return await asyncio.to_thread(_read, call, read, body) if call in _LARGE else _read(call, read, body)
 
-    async def _or_none(self, reading: Any) -> Any:
+    async def _or_none(self, reading: Awaitable[T]) -> T | None:
         """Return the result, or None if the call failed. The rules treat None as unknown."""
         try:
             return await reading
@@ -402,14 +395,17 @@ def open_adopted(nodes: Iterable[Node], access: Access, relay: Relay | None = No
     )
 
 
+async def _open_transport(access: Access, endpoints: Mapping[str, str], timeout_s: float, **options: Any) -> Transport:
+    tls = await asyncio.to_thread(tls_context, access)
+    return Transport(endpoints, request_timeout_s=timeout_s, authorization=access.authorization, tls=tls, **options)
+
+
 async def reachable(access: Access, urls: Mapping[str, str]) -> tuple[frozenset[str], frozenset[str]]:
     """Return the nodes that answer with this login at their own URL, and those that answer at one of `access`.
 
     `urls`: the URL of each node, by its name.
     """
-    tls = await asyncio.to_thread(tls_context, access)
-    endpoints = {url: url for url in access.urls} | dict(urls)
-    transport = Transport(endpoints, request_timeout_s=_OWN_URL_S, authorization=access.authorization, tls=tls)
+    transport = await _open_transport(access, {url: url for url in access.urls} | dict(urls), _OWN_URL_S)
     try:
         own, given = await asyncio.gather(
             asyncio.gather(*(answers_as(transport, name) for name in urls)),
@@ -422,11 +418,7 @@ async def reachable(access: Access, urls: Mapping[str, str]) -> tuple[frozenset[
 
 async def identify_nodes(access: Access, urls: Mapping[str, str], relay: Relay) -> dict[str, str]:
     """Return the key of the URL at which each node of the cluster responds, by the node's own name."""
-    tls = await asyncio.to_thread(tls_context, access)
-    transport = Transport(
-        urls, request_timeout_s=_OWN_URL_S, authorization=access.authorization, tls=tls, relay=relay,
-        cluster_uuid=access.cluster_uuid,
-    )  # fmt: skip
+    transport = await _open_transport(access, urls, _OWN_URL_S, relay=relay, cluster_uuid=access.cluster_uuid)
     try:
         keys = [key for key in urls if not await transport.identity.is_stray(key)]
         names = await asyncio.gather(*(_name_at(transport, key) for key in keys))
@@ -454,14 +446,7 @@ async def enter(access: Access, relay: Relay | None = None) -> tuple[RestEngine,
     Raises UsageError if nothing answers there, or something else than Elasticsearch or OpenSearch. Raises EngineError
     if the cluster refuses the login.
     """
-    tls = await asyncio.to_thread(tls_context, access)
-    transport = Transport(
-        {url: url for url in access.urls},
-        request_timeout_s=_TIMEOUT_S,
-        authorization=access.authorization,
-        tls=tls,
-        relay=relay,
-    )
+    transport = await _open_transport(access, {url: url for url in access.urls}, _TIMEOUT_S, relay=relay)
     try:
         return _GuardedEngine(transport), await cluster_name(transport)
     except BaseException:

@@ -12,11 +12,10 @@ from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from http import HTTPStatus
-from typing import Any, TypeVar
 from urllib.parse import quote
 
 from shardlift.engine import snapshots
-from shardlift.engine.calls import Call
+from shardlift.engine.calls import STATE_PATIENCE_S, Ask, Call, recoveries
 from shardlift.engine.transport import Json, error_reason, missing_privilege
 from shardlift.errors import EngineError
 from shardlift.model import EngineKind
@@ -28,10 +27,7 @@ from shardlift.model.restore import (
     RestoresSeen,
 )
 
-T = TypeVar("T")
-
 _PATIENCE_S = 30.0
-_STATE_PATIENCE_S = 50.0  # a master builds the mappings of all indices, though the filter drops them
 _REFUSALS = frozenset({400, 404, 409, 500})  # no other node would answer anything else
 _PROBLEM_MAX = 300
 _NOTHING = "#shardlift-asks-for-a-privilege"  # no repository can have a name with #
@@ -51,7 +47,7 @@ NAMES = Call(
     "GET",
     "/_cluster/state/metadata",
     {"filter_path": ",".join(f"metadata.{name}" for name in _NAME_FIELDS)},
-    patience_s=_STATE_PATIENCE_S,
+    patience_s=STATE_PATIENCE_S,
     master=True,
 )
 WAITING = Call(
@@ -68,10 +64,8 @@ MAY_DELETE = Call("DELETE", f"/_snapshot/{quote(_NOTHING)}", answers=_REFUSALS |
 class RestRestores:
     """Implements `engine.protocol.Restores`. `closed_count`: whether a call may include closed indices."""
 
-    def __init__(
-        self, ask: Callable[[Call, Callable[[Any], Any]], Awaitable[Any]], closed_count: Callable[[], Awaitable[bool]]
-    ) -> None:
-        self._asking = ask
+    def __init__(self, ask: Ask, closed_count: Callable[[], Awaitable[bool]]) -> None:
+        self._ask = ask
         self._closed_count = closed_count
 
     async def holders(self, snapshot: str, uuid: str = "") -> Mapping[str, str]:
@@ -94,8 +88,7 @@ class RestRestores:
         return await self._ask(NAMES, names)
 
     async def begin(self, order: RestoreOrder) -> None:
-        refused = await self._ask(restore_call(order), refusal)
-        if refused is not None:
+        if (refused := await self._ask(restore_call(order), refusal)) is not None:
             raise refused
 
     async def set_closed(self, index: str, *, closed: bool) -> None:
@@ -106,7 +99,7 @@ class RestRestores:
     async def seen(self) -> RestoresSeen:
         """A primary that starts between the two calls still counts as left."""
         routing = await self._ask(WAITING, waiting)
-        begun = await self._ask(begun_call(closed=await self._closed_count()), recovering)
+        begun = await self._ask(recoveries(_RECOVERY_FIELDS, hidden_and_closed=await self._closed_count()), recovering)
         found = []
         for index, one in sorted(routing.items()):
             other = begun.get(index)
@@ -128,10 +121,6 @@ class RestRestores:
         if engine is EngineKind.ELASTICSEARCH:
             return await self._ask(PRIVILEGES, unprivileged)
         return await self._ask(MAY_DELETE, forbidden)
-
-    async def _ask(self, call: Call, read: Callable[[Any], T]) -> T:
-        found: T = await self._asking(call, read)
-        return found
 
 
 # calls
@@ -161,21 +150,15 @@ def restore_call(order: RestoreOrder) -> Call:
     if order.pattern:
         body |= {"rename_pattern": order.pattern, "rename_replacement": order.replacement}
     path = f"{_path(order.repository, order.snapshot)}/_restore"
-    return Call("POST", path, body=body, answers=_REFUSALS, patience_s=_STATE_PATIENCE_S, master=True)
+    return Call("POST", path, body=body, answers=_REFUSALS, patience_s=STATE_PATIENCE_S, master=True)
 
 
 def close_call(index: str, *, closed: bool, waits: bool) -> Call:
     """`waits`: by default, the engine would wait for shards, which a damaged index never gets."""
     path = f"/{quote(index, safe='')}/{'_close' if closed else '_open'}"
     return Call(
-        "POST", path, {"wait_for_active_shards": "0"} if waits else {}, patience_s=_STATE_PATIENCE_S, master=True
+        "POST", path, {"wait_for_active_shards": "0"} if waits else {}, patience_s=STATE_PATIENCE_S, master=True
     )
-
-
-def begun_call(*, closed: bool) -> Call:
-    """`closed`: also ask for hidden and closed indices."""
-    params = {"filter_path": ",".join(f"*.shards.{name}" for name in _RECOVERY_FIELDS)}
-    return Call("GET", "/_recovery", params | ({"expand_wildcards": "all"} if closed else {}))
 
 
 def _path(repository: str, snapshot: str) -> str:

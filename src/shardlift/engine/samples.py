@@ -3,17 +3,17 @@
 from __future__ import annotations
 
 import json
-from collections.abc import AsyncGenerator, AsyncIterator, Iterator, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from contextlib import suppress
 from typing import Any
 from urllib.parse import quote
 
-from shardlift.engine.calls import Call
+from shardlift.engine.calls import Call, join_names, split_names
 from shardlift.engine.transport import Json, Transport
 from shardlift.errors import EngineError
 from shardlift.model.comparison import Described, Origin, Query
 
-_NAMES_AT_ONCE, _PATH_MAX = 50, 3000  # a request's first line may have 4096 characters
+_NAMES_AT_ONCE = 50
 _PAGE_MAX, _PAGE_BYTES, _FIRST_PAGE = 1000, 1 << 20, 10
 _SCROLL, _PATIENCE_S = "5m", 60.0
 _SOURCE = "source["
@@ -38,8 +38,8 @@ class RestSamples:
         self._transport = transport
 
     async def described(self, names: Sequence[str]) -> AsyncIterator[Described]:
-        for page in _pages(names):
-            for one in described(await self._transport.ask(definitions_call(page))):
+        for page in split_names(names, _NAMES_AT_ONCE):
+            for one in described(await self._transport.ask(definitions_call(join_names(page)))):
                 yield one
 
     async def documents(self, index: str) -> AsyncGenerator[list[dict[str, Any]]]:
@@ -59,17 +59,6 @@ class RestSamples:
 
     async def searches(self) -> list[Query]:
         return searches(await self._transport.ask(SEARCHES))
-
-
-def _pages(names: Sequence[str]) -> Iterator[str]:
-    page: list[str] = []
-    for name in (quote(one, safe="") for one in names):
-        if len(page) == _NAMES_AT_ONCE or len(",".join([*page, name])) > _PATH_MAX:
-            yield ",".join(page)
-            page = []
-        page.append(name)
-    if page:
-        yield ",".join(page)
 
 
 def definitions_call(names: str) -> Call:

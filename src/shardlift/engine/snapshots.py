@@ -11,7 +11,7 @@ import asyncio
 import itertools
 import re
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from http import HTTPStatus
@@ -19,7 +19,7 @@ from typing import Any, TypeVar
 from urllib.parse import quote
 
 from shardlift.engine import parse
-from shardlift.engine.calls import Call
+from shardlift.engine.calls import STATE_PATIENCE_S, Call, join_fields, join_names, recoveries, split_names
 from shardlift.engine.transport import Json, Transport, error_reason
 from shardlift.errors import EngineError
 from shardlift.model import Observation, RepositorySeen, SnapshotSeen, SnapshotState
@@ -31,10 +31,9 @@ from shardlift.text.printed import request
 T = TypeVar("T")
 
 _PATIENCE_S = 30.0
-_STATE_PATIENCE_S = 50.0  # a master builds the mappings of all indices, though the filter drops them
 _FAILED = frozenset({500})
 _REFUSALS = frozenset({400, 404, 409, 500})
-_PAGE, _PAGE_LENGTH, _PAGES_AT_ONCE = 20, 3000, 4  # a request's first line may have 4096 characters
+_PAGE, _PAGES_AT_ONCE = 20, 4
 _FINISHED = {SnapshotState.SUCCESS, SnapshotState.PARTIAL}
 _MARK = "shardlift_cluster_uuid"
 _NEWER = re.compile(r"unknown field \[|requires (?:Elasticsearch|OpenSearch) version")
@@ -46,6 +45,7 @@ _NEWER_REMEDY = (
 _DETAILS = (
     "snapshot", "uuid", "state", "start_time_in_millis", "end_time_in_millis", "shards", "version", f"metadata.{_MARK}",
 )  # fmt: skip
+_RESTORE_FIELDS = ("start_time_in_millis", "source.repository", "source.snapshot", "source.index")
 # Details of finished snapshots never change. By the ids of cluster and snapshot, and without the indices.
 _KNOWN: Cache[tuple[str, str], SnapshotSeen] = Cache(50_000)
 
@@ -55,7 +55,7 @@ MOUNTS = Call(
     "GET",
     "/_cluster/state/metadata",
     {"flat_settings": "true", "filter_path": "metadata.indices.*.settings.*snapshot*"},
-    patience_s=_STATE_PATIENCE_S,
+    patience_s=STATE_PATIENCE_S,
     master=True,
 )
 
@@ -119,7 +119,7 @@ class RestSnapshots(ABC):
     async def _ask(self, call: Call, read: Callable[[Any], T]) -> T: ...
 
     @abstractmethod
-    async def _or_none(self, reading: Any) -> Any: ...
+    async def _or_none(self, reading: Awaitable[T]) -> T | None: ...
 
     @abstractmethod
     async def _closed_count(self) -> bool:
@@ -182,7 +182,7 @@ class RestSnapshots(ABC):
 
     async def _with_backups(self, seen: Observation, abandoned: tuple[AbandonedHistory, ...]) -> Observation:
         """Return the observation with the backup of each index. Each repository has its own time, and its own fate."""
-        found: tuple[RepositorySeen, ...] | None = await self._or_none(self.repositories())
+        found = await self._or_none(self.repositories())
         defined = await self._or_none(self.repository_definitions()) if found and abandoned else {}
         if found is None or defined is None:
             return seen
@@ -199,7 +199,7 @@ class RestSnapshots(ABC):
         return await asyncio.to_thread(with_backups, seen, judged, proven, restored)
 
     async def _restores(self) -> dict[str, Restore]:
-        return await self._ask(restores_call(closed=await self._closed_count()), restores)
+        return await self._ask(recoveries(_RESTORE_FIELDS, hidden_and_closed=await self._closed_count()), restores)
 
     async def _survey(self, listing: _Listing, seen: Observation, restored: Mapping[str, Restore]) -> None:
         """Read the repository as far as it answers in time. Note why if that is not all."""
@@ -244,7 +244,7 @@ class RestSnapshots(ABC):
 
     async def _detail(self, listing: _Listing, names: Iterable[str]) -> None:
         """Read the details of these snapshots, a few pages at a time."""
-        pages = _pages(_likely_newest_first(names))
+        pages = split_names(_likely_newest_first(names), _PAGE)
 
         async def work() -> None:
             for page in pages:
@@ -279,37 +279,19 @@ def _likely_newest_first(names: Iterable[str]) -> list[str]:
     return [name for turn in itertools.zip_longest(*series.values()) for name in turn if name is not None]
 
 
-def _pages(names: Iterable[str]) -> Iterator[list[str]]:
-    page: list[str] = []
-    for name in names:
-        if page and (len(page) == _PAGE or len(_joined([*page, name])) > _PAGE_LENGTH):
-            yield page
-            page = []
-        page.append(name)
-    if page:
-        yield page
-
-
 # calls
 
 
 def snapshots_call(repository: str) -> Call:
     """List names, states and indices of all snapshots."""
-    params = {"verbose": "false", "filter_path": _fields("snapshots.", ("snapshot", "uuid", "state", "indices"))}
+    params = {"verbose": "false", "filter_path": join_fields("snapshots.", ("snapshot", "uuid", "state", "indices"))}
     return Call("GET", f"{_repository(repository)}/_all", params, patience_s=_PATIENCE_S, master=True)
 
 
 def details_call(repository: str, names: Sequence[str], *, all_of_them: bool = False) -> Call:
     """Return details of some snapshots. The engine leaves out those that it cannot read, or fails: `all_of_them`."""
-    params = {"ignore_unavailable": str(not all_of_them).lower(), "filter_path": _fields("snapshots.", _DETAILS)}
-    return Call("GET", f"{_repository(repository)}/{_joined(names)}", params, patience_s=_PATIENCE_S, master=True)
-
-
-def restores_call(*, closed: bool) -> Call:
-    """Return how the present copies came to their nodes. `closed`: also those of hidden and closed indices."""
-    names = ("start_time_in_millis", "source.repository", "source.snapshot", "source.index")
-    params = {"filter_path": _fields("*.shards.", names)} | ({"expand_wildcards": "all"} if closed else {})
-    return Call("GET", "/_recovery", params)
+    params = {"ignore_unavailable": str(not all_of_them).lower(), "filter_path": join_fields("snapshots.", _DETAILS)}
+    return Call("GET", f"{_repository(repository)}/{join_names(names)}", params, patience_s=_PATIENCE_S, master=True)
 
 
 def add_repository_call(name: str, settings: Mapping[str, str]) -> Call:
@@ -349,7 +331,7 @@ def matching_call(indices: str, *, closed: bool) -> Call:
     """Return the indices that names and patterns match. The cluster state needs no privilege for indices."""
     params = {"expand_wildcards": "all" if closed else "open", "filter_path": "metadata.indices.*.state"}
     path = f"/_cluster/state/metadata/{quote(indices, safe=',*')}"
-    return Call("GET", path, params, patience_s=_STATE_PATIENCE_S, master=True)
+    return Call("GET", path, params, patience_s=STATE_PATIENCE_S, master=True)
 
 
 def delete_snapshot_call(repository: str, name: str) -> Call:
@@ -359,14 +341,6 @@ def delete_snapshot_call(repository: str, name: str) -> Call:
 
 def _repository(name: str) -> str:
     return f"/_snapshot/{quote(name, safe='')}"
-
-
-def _joined(names: Iterable[str]) -> str:
-    return ",".join(quote(name, safe="") for name in names)
-
-
-def _fields(prefix: str, names: tuple[str, ...]) -> str:
-    return ",".join(prefix + name for name in names)
 
 
 # answers: each function raises as those of `engine.parse`

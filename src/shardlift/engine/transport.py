@@ -214,9 +214,8 @@ class _Attempt:
 
     async def _send(self, name: str, share_s: float) -> Json:
         await self._transport.identity.require(name, min(share_s, self._transport.timeout_s))
-        if self._call.wait_s is None:
-            return await self._transport.send(name, self._call, timeout_s=share_s)
-        wait_s = max(0.0, self._wait_until - asyncio.get_running_loop().time())
+        now = asyncio.get_running_loop().time()
+        wait_s = None if self._call.wait_s is None else max(0.0, self._wait_until - now)
         return await self._transport.send(name, self._call, timeout_s=share_s, wait_s=wait_s)
 
     def _shares(self) -> Iterator[tuple[str, float]]:
@@ -335,9 +334,8 @@ def error_reason(info: object, fallback: object) -> str:
     error = info.get("error") if isinstance(info, Mapping) else None
     if isinstance(error, Mapping):
         text = _line(error)
-        cause = _innermost(error)
-        if cause is not None and _line(cause) not in text:
-            text = f"{text}, caused by {_line(cause)}"
+        if (cause := _line(_innermost(error))) not in text:
+            text = f"{text}, caused by {cause}"
     else:
         text = str(error or fallback)
     text = " ".join(text.split())
@@ -349,11 +347,8 @@ def _line(error: Mapping[str, object]) -> str:
     return f"{kind}: {reason}" if reason else str(kind)
 
 
-def _innermost(error: Mapping[str, object]) -> Mapping[str, object] | None:
-    found = None
-    cause = error.get("caused_by")
+def _innermost(error: Mapping[str, object]) -> Mapping[str, object]:
     for _ in range(10):  # causes nest, but not deeper than this in a real answer
-        if not isinstance(cause, Mapping):
-            break
-        found, cause = cause, cause.get("caused_by")
-    return found
+        if isinstance(cause := error.get("caused_by"), Mapping):
+            error = cause
+    return error

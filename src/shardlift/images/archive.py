@@ -208,18 +208,13 @@ def unpack(path: Path, into: Path) -> None:
     """
     with _opened(path) as archive:
         entries = list(archive.entries())
-        strip = _common_top(entries)
+        tops = {parts[0] for entry in entries if (parts := _safe_parts(entry.name))}
+        strip = 1 if len(tops) == 1 and "lib" not in tops else 0
         open_folder(into, _FOLDER_MODE)
         for entry in entries:
             parts = _safe_parts(entry.name)[strip:]
             if parts:
                 _write(archive, entry, into, parts)
-
-
-def _common_top(entries: list[_Entry]) -> int:
-    """Return 1 if all members are in one top folder, else 0."""
-    tops = {parts[0] for entry in entries if (parts := _safe_parts(entry.name))}
-    return 1 if len(tops) == 1 and "lib" not in tops else 0
 
 
 def _safe_parts(name: str) -> tuple[str, ...]:

@@ -165,11 +165,12 @@ class Catalogue:
     def _added(self) -> _Added:
         """Read the images of this home. An entry that we cannot read hides no other one."""
         try:
-            tables = _tables(self._added_path.read_bytes(), str(self._added_path))
+            tables = _tables(self._added_path.read_bytes())
         except FileNotFoundError:
             return _Added()
-        except DriverError as error:
-            return _Added(problems=(error,))
+        except ValueError as error:
+            remedy = "repair the file, or remove it and add its images again"
+            return _Added(problems=(DriverError(f"{self._added_path} is corrupt: {error}", remedy=remedy),))
         found, problems = _Added(tables=tables), list[ShardliftError]()
         for table in tables:
             try:
@@ -207,18 +208,11 @@ def _require_free_name(image: Image, images: Iterable[Image]) -> None:
             )
 
 
-def _tables(content: bytes, source: str) -> list[dict[str, object]]:
-    try:
-        tables = toml_of(content).get("image", [])
-    except ValueError as error:
-        raise _damaged(source, error) from None
+def _tables(content: bytes) -> list[dict[str, object]]:
+    tables = toml_of(content).get("image", [])
     if not isinstance(tables, list) or not all(isinstance(table, dict) for table in tables):
-        raise _damaged(source, "`image` is not a list of tables")
+        raise ValueError("`image` is not a list of tables")
     return tables
-
-
-def _damaged(source: str, why: object) -> DriverError:
-    return DriverError(f"{source} is corrupt: {why}", remedy="repair the file, or remove it and add its images again")
 
 
 def _as_toml(table: Mapping[str, object]) -> str:

@@ -7,6 +7,7 @@ import re
 import uuid
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 
 from shardlift.config.home import path_part
@@ -28,21 +29,25 @@ _DESCRIPTION_MAX_BYTES = 64 * 1024
 
 
 def from_archive(file: Path, description: str | None, priority: int) -> Image:
-    engine, version = read_release(file)
+    image = _build_default_image(file, *read_release(file), digest(file), priority)
+    description = description or image.description
+    return replace(image, description=description, size_bytes=file.stat().st_size, path=str(file.resolve()))
+
+
+def _build_default_image(file: Path, engine: EngineKind, version: Version, sha256: str, priority: int) -> Image:
     java_min, java_max = java_range(engine, version)
-    sha256 = digest(file)
     return Image(
-        id=_added_id(engine, version, sha256),
+        # The id depends on the digest. A release that someone built differently is another image with its own folder.
+        id=str(uuid.uuid5(_NAMESPACE, f"{engine}:{version}:{sha256}")),
         display_name=f"{version}_local_{sha256[:4]}",
-        description=description or f"{engine} {version} from {file.name}",
+        description=f"{engine} {version} from {file.name}",
         engine=engine,
         version=version,
         sha256=sha256,
-        size_bytes=file.stat().st_size,
+        size_bytes=0,
         java_min=java_min,
         java_max=java_max,
         priority=priority,
-        path=str(file.resolve()),
     )
 
 
@@ -52,7 +57,6 @@ def described(file: Path, priority: int) -> Image:
     Raises UsageError that names the wrong field.
     """
     table = _as_people_write(_table(file), str(file))
-    table.setdefault("priority", priority)
     where = table.get("path")
     if isinstance(where, str):
         archive = file.parent / where
@@ -85,16 +89,7 @@ def described(file: Path, priority: int) -> Image:
                 else "it requires engine, version, sha256, and either path or url",
             )
     engine, version = _release(table, str(file))
-    low, high = java_range(engine, version)
-    sha256 = str(table["sha256"])
-    defaults: dict[str, object] = {
-        "id": _added_id(engine, version, sha256),
-        "display_name": f"{version}_local_{sha256[:4]}",
-        "description": f"{engine} {version} from {file.name}",
-        "size_bytes": 0,
-        "java_min": low,
-        "java_max": high,
-    }
+    defaults = as_table(_build_default_image(file, engine, version, str(table["sha256"]), priority))
     image = image_of(defaults | table, str(file))
     path_part(image.id, "id")
     return image
@@ -127,7 +122,7 @@ def _table(file: Path) -> dict[str, object]:
 
 def _as_people_write(table: Mapping[str, object], file: str) -> dict[str, object]:
     """Return the table with our names and spellings. Raises UsageError for a field that does not exist."""
-    known = {name: str(value) if isinstance(value, str) else value for name, value in table.items()}
+    known = dict(table)
     for name in table:
         usual = name.lower().replace("-", "_")
         if usual not in Image.__slots__:
@@ -162,11 +157,6 @@ def _parse_version(text: str) -> str:
 def _parse_digest(text: str) -> str:
     """Also accept the output of `sha256sum` and `shasum --tag`, which include the file name."""
     return found[0].lower() if (found := re.search(r"\b[0-9a-fA-F]{64}\b", text)) else fingerprint(text)
-
-
-def _added_id(engine: EngineKind, version: Version, sha256: str) -> str:
-    # The id depends on the digest. A release that someone built differently is another image with a folder of its own.
-    return str(uuid.uuid5(_NAMESPACE, f"{engine}:{version}:{sha256}"))
 
 
 def _release(table: Mapping[str, object], source: str) -> tuple[EngineKind, Version]:
@@ -224,16 +214,11 @@ def image_of(table: Mapping[str, object], source: str) -> Image:
         java_min=number("java_min"),
         java_max=number("java_max"),
         priority=number("priority"),
-        coordinates=places.get("coordinates"),
-        path=places.get("path"),
-        url=places.get("url"),
+        **places,
         java_module=None if table.get("java_module") is None else text("java_module"),
     )
 
 
 def as_table(image: Image) -> dict[str, object]:
     fields = {name: getattr(image, name) for name in Image.__slots__}
-    plain = {
-        name: value if isinstance(value, int) else str(value) for name, value in fields.items() if value is not None
-    }
-    return dict(plain)
+    return {name: one if isinstance(one, int) else str(one) for name, one in fields.items() if one is not None}

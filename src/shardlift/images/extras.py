@@ -41,9 +41,7 @@ def read_extra(file: Path) -> Extra | None:
             )
         _require_package(file, match[3])
         return Extra(f"{match[1]}:{match[2]}", match[3])
-    if not zipfile.is_zipfile(file):
-        return None
-    found = read_plugin(file)
+    found = read_plugin(file) if zipfile.is_zipfile(file) else None
     if found is None:
         return None
     folder, engine, version = found

@@ -35,9 +35,7 @@ def newer_releases(listed: Iterable[Version], known: Iterable[Version]) -> tuple
     It should, if it has an older release of that minor version, or no minor version of that major that is as new.
     """
     known = tuple(known)
-    newest: dict[tuple[int, int], Version] = {}
-    for release in sorted(listed):
-        newest[release.major, release.minor] = release
+    newest = {(release.major, release.minor): release for release in sorted(listed)}
     found = []
     for (major, minor), release in newest.items():
         line = [one for one in known if (one.major, one.minor) == (major, minor)]

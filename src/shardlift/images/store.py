@@ -143,7 +143,8 @@ class ImageStore:
                 fetch(image, fresh, progress)
             _verify(image, fresh)
             open_folder(target.parent, PRIVATE)
-            _sync(fresh)
+            with fresh.open("rb") as written:
+                os.fsync(written.fileno())
             fresh.replace(target)
 
     def _unpack(self, image: Image, target: Path) -> None:
@@ -240,8 +241,3 @@ def _verify(image: Image, file: Path) -> None:
         remedy="pull again; if the digest still does not match, the source has a different file than the catalog "
         "expects",
     )
-
-
-def _sync(file: Path) -> None:
-    with file.open("rb") as source:
-        os.fsync(source.fileno())
