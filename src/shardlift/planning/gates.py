@@ -49,8 +49,8 @@ def gates_unknown(gates: Gates, why: str) -> tuple[Finding, ...]:
 
 
 def _asked(name: str, limit: float, before: NodeSeen | None, now: NodeSeen) -> Iterator[Finding]:
-    reading, unit, applies = _READINGS[name]
-    if not applies(now) or (before is None and name in _COUNTED):
+    reading, unit = _READINGS[name]
+    if (name in _DATA_NODES_ONLY and not now.holds_data) or (before is None and name in _COUNTED):
         return
     value = reading(before or now, now)
     if value is None:
@@ -90,11 +90,8 @@ def _grown(before: int | None, now: int | None) -> int | None:
     return None if before is None or now is None else now - before
 
 
-def _any(_node: NodeSeen) -> bool:
-    return True
-
-
 _COUNTED = frozenset({"search_latency_ms", "write_latency_ms", "rejections"})
+_DATA_NODES_ONLY = frozenset({"search_latency_ms", "write_latency_ms", "disk_percent"})
 _RULES = {
     "search_latency_ms": "gate_search_latency",
     "write_latency_ms": "gate_write_latency",
@@ -104,19 +101,11 @@ _RULES = {
 }
 GATES = {rule: name for name, rule in _RULES.items()}
 """The name of each gate, by the rule of its findings."""
-# By limit: how it is read, its unit, and which nodes it is asked of.
-_READINGS: dict[str, tuple[Reading, str, Callable[[NodeSeen], bool]]] = {
-    "search_latency_ms": (
-        _latency(lambda node: node.search_total, lambda node: node.search_time_ms),
-        " ms",
-        lambda node: node.holds_data,
-    ),
-    "write_latency_ms": (
-        _latency(lambda node: node.write_total, lambda node: node.write_time_ms),
-        " ms",
-        lambda node: node.holds_data,
-    ),
-    "rejections": (_rejections, " requests", _any),
-    "heap_percent": (lambda _before, now: now.heap_used_percent, " %", _any),
-    "disk_percent": (_disk_percent, " %", lambda node: node.holds_data),
+# By limit: how it is read, and its unit.
+_READINGS: dict[str, tuple[Reading, str]] = {
+    "search_latency_ms": (_latency(lambda node: node.search_total, lambda node: node.search_time_ms), " ms"),
+    "write_latency_ms": (_latency(lambda node: node.write_total, lambda node: node.write_time_ms), " ms"),
+    "rejections": (_rejections, " requests"),
+    "heap_percent": (lambda _before, now: now.heap_used_percent, " %"),
+    "disk_percent": (_disk_percent, " %"),
 }

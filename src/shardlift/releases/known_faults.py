@@ -19,13 +19,13 @@ class KnownFault:
     engine: EngineKind
     target: _Range
     running: _Range | None
-    plugin: str | None
-    index: str | None
-    setting: str | None
     blocks: bool
     what: str
     better: str
     source: str
+    plugin: str | None = None
+    index: str | None = None
+    setting: str | None = None
     mapping: str | None = None
 
     def concerns(self, running: Collection[tuple[EngineKind, Version]], has: Collection[str]) -> bool:
@@ -48,22 +48,12 @@ def faults_of(engine: EngineKind, version: Version) -> tuple[KnownFault, ...]:
 
 @cache
 def _all() -> tuple[KnownFault, ...]:
-    return tuple(
-        KnownFault(
-            engine=EngineKind(table["engine"]),
-            target=_range(table["target"]),
-            running=_range(table["running"]) if "running" in table else None,
-            plugin=table.get("plugin"),
-            index=table.get("index"),
-            setting=table.get("setting"),
-            mapping=table.get("mapping"),
-            blocks=table["blocks"],
-            what=table["what"],
-            better=table["better"],
-            source=table["source"],
-        )
-        for table in tables("known_faults.toml", "fault")
-    )
+    faults = []
+    for table in tables("known_faults.toml", "fault"):
+        engine, target = EngineKind(table.pop("engine")), _range(table.pop("target"))
+        running = _range(table.pop("running")) if "running" in table else None
+        faults.append(KnownFault(engine, target, running, **table))
+    return tuple(faults)
 
 
 def _range(bounds: list[str]) -> _Range:

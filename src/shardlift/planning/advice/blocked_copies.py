@@ -113,8 +113,11 @@ def _summary(said: list[tuple[Decision, ...]]) -> tuple[Decision, ...]:
     )
 
 
-def held_findings(rule_input: RuleInput, obstacles: Obstacles) -> tuple[Finding, ...]:
-    """Return the first twenty findings, one for each index, node and decider."""
+def held_findings(rule_input: RuleInput, state: State, place: Place, copies: Iterable[Copy]) -> tuple[Finding, ...]:
+    """Return the first twenty findings about copies that cannot leave the node, one for each index and decider."""
+    obstacles = Obstacles(state)
+    for copy in copies:
+        obstacles.add(copy, place, held=copy.last)
     return tuple(_finding(rule_input, one) for one in obstacles.stuck()[:_FINDINGS_MAX])
 
 
@@ -214,9 +217,8 @@ def stalled_findings(rule_input: RuleInput, source: str, explained: Iterable[Exp
     stalled: dict[tuple[str, str], list[Explanation]] = defaultdict(list)
     for one in explained:
         said = {d.decider for d in one.decisions if d.verdict == "NO" and d.node != source}
-        stalled[one.index, next((decider for decider in _EASIEST if decider in said), min(said, default=""))].append(
-            one
-        )
+        easiest = next((decider for decider in _EASIEST if decider in said), min(said, default=""))
+        stalled[one.index, easiest].append(one)
     findings = []
     for (index, decider), found in list(stalled.items())[:_FINDINGS_MAX]:
         said = {

@@ -23,8 +23,19 @@ def remedy(rule_input: RuleInput, name: str, decider: str) -> str:
     index = next((one for one in rule_input.seen.indices if one.name == name), None)
     if index is not None and index.searchable_snapshot and decider in _NO_ROOM:
         return _mounted(rule_input, name)
-    made = _REMEDIES.get(decider)
-    return made(rule_input, name, index) if made else "add a data node that can hold the copy, then try again"
+    if made := _REMEDIES.get(decider):
+        return made(rule_input, name, index)
+    aware_of, or_in_place = rule_input.seen.settings.effective(AWARE_OF), _or_in_place(rule_input)
+    return {
+        # Fewer replicas are no remedy for the next three: a last copy still could not move, and another would be lost.
+        "awareness": f"add a data node with the same {aware_of} as the node that holds the copy",
+        "same_shard": "add a data node",
+        "node_version": f"add a data node with the same version as the node that holds the copy{or_in_place}",
+        "disk_threshold": "free up disk space on the other nodes or add a data node, until GET _cat/allocation?v shows "
+        f"enough space for the copy{or_in_place}",
+        "replica_after_primary_active": f"start the node that holds the primary of {name}, or restore the index from a "
+        "snapshot",
+    }.get(decider, "add a data node that can hold the copy, then try again")
 
 
 def _mounted(rule_input: RuleInput, name: str) -> str:
@@ -101,38 +112,10 @@ def _data_tier(_rule_input: RuleInput, name: str, index: IndexSeen | None) -> st
     return advise("{}, or {}{}", add, change_indices([name], dict.fromkeys(keys)), _FOR_NOW) if keys else add
 
 
-# Fewer replicas are no remedy for the next three: a last copy still could not move, and another one would be lost.
-
-
-def _awareness(rule_input: RuleInput, _name: str, _index: IndexSeen | None) -> str:
-    return (
-        f"add a data node with the same {rule_input.seen.settings.effective(AWARE_OF)} as the node that holds the copy"
-    )
-
-
-def _same_shard(_rule_input: RuleInput, _name: str, _index: IndexSeen | None) -> str:
-    return "add a data node"
-
-
-def _node_version(rule_input: RuleInput, _name: str, _index: IndexSeen | None) -> str:
-    return f"add a data node with the same version as the node that holds the copy{_or_in_place(rule_input)}"
-
-
-def _disk(rule_input: RuleInput, _name: str, _index: IndexSeen | None) -> str:
-    return (
-        "free up disk space on the other nodes or add a data node, until GET _cat/allocation?v shows enough space "
-        "for the copy" + _or_in_place(rule_input)
-    )
-
-
 def _closed(rule_input: RuleInput, name: str, _index: IndexSeen | None) -> str:
     return advise(
         "{} and wait for green{}, or {}", request("POST {}/_open", name), _or_in_place(rule_input), delete_index(name)
     )
-
-
-def _no_primary(_rule_input: RuleInput, name: str, _index: IndexSeen | None) -> str:
-    return f"start the node that holds the primary of {name}, or restore the index from a snapshot"
 
 
 _REMEDIES: dict[str, Callable[[RuleInput, str, IndexSeen | None], str]] = {
@@ -141,9 +124,4 @@ _REMEDIES: dict[str, Callable[[RuleInput, str, IndexSeen | None], str]] = {
     "filter": _filter,
     "shards_limit": _shards_limit,
     "data_tier": _data_tier,
-    "awareness": _awareness,
-    "disk_threshold": _disk,
-    "node_version": _node_version,
-    "replica_after_primary_active": _no_primary,
-    "same_shard": _same_shard,
 }

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from shardlift.model import ALLOCATION_ENABLE, EXCLUDE_ID, EXCLUDE_NAME, REBALANCE, RECOVERIES, NodePlan, Plan
 from shardlift.planning.advice.by_hand import before_downtime, instruction, new_source, upgrade_commands
-from shardlift.planning.advice.changes import each_change
+from shardlift.planning.advice.changes import change_settings, each_change
 from shardlift.planning.rules.archived_settings import dropped_settings, remove_all_archived
 from shardlift.planning.rules.rule_input import RuleInput, put_settings
 from shardlift.text.printed import named, request
@@ -200,14 +200,9 @@ def _single(rule_input: RuleInput) -> dict[str | None, list[str]]:
 
 
 def _put(rule_input: RuleInput, node: str, key: str, value: str | int, *, until: str = "") -> Action:
-    return Action(node, "cluster", put_settings(_layer(rule_input, key), key, value), until)
+    return Action(node, "cluster", change_settings(rule_input.seen.settings, {key: value}), until)
 
 
 def _restore(rule_input: RuleInput, node: str, key: str, *, until: str = "") -> Action:
-    layer = _layer(rule_input, key)
+    layer = "transient" if key in rule_input.seen.settings.transient else "persistent"  # as in `change_settings`
     return Action(node, "cluster", put_settings(layer, key, rule_input.seen.settings.layer(layer).get(key)), until)
-
-
-def _layer(rule_input: RuleInput, key: str) -> str:
-    """A transient value would hide a persistent one."""
-    return "transient" if key in rule_input.seen.settings.transient else "persistent"

@@ -23,13 +23,12 @@ _SNAPSHOT_ROLES = frozenset({"search", "warm"})
 # About a node and all indices with the same constraints. The answer stays the same as long as the node does.
 
 
-def data_role(state: State, constraints: Constraints, place: Place) -> Objection:
+def data_role(_state: State, constraints: Constraints, place: Place) -> Objection:
     """Only data nodes take copies. Indices that are mounted from a snapshot need special roles.
 
     OpenSearch mounts them on nodes with the role `search` (3.x: `warm`). Elasticsearch mounts partial ones on
     `data_frozen` nodes.
     """
-    del state
     if constraints.mounted == "remote_snapshot":
         fits, needed = not place.roles.isdisjoint(_SNAPSHOT_ROLES), "search or warm"
     elif constraints.mounted == "partial":
@@ -39,9 +38,8 @@ def data_role(state: State, constraints: Constraints, place: Place) -> Objection
     return None if fits else f"the node lacks the role {needed}"
 
 
-def filter(state: State, constraints: Constraints, place: Place) -> Objection:  # noqa: A001 - the engine's word
+def filter(_state: State, constraints: Constraints, place: Place) -> Objection:  # noqa: A001 - the engine's word
     """`require`, `include` and `exclude` of the cluster, then of the index."""
-    del state
     for one in constraints.filters:
         objection = one.objection(place)
         if objection is not None:
@@ -74,24 +72,21 @@ def _in_tier(tier: str, roles: frozenset[str]) -> bool:
 # About a copy, whatever the node.
 
 
-def enable(state: State, copy: Copy) -> Objection:
+def enable(_state: State, copy: Copy) -> Objection:
     """`allocation.enable` also applies to relocations. The setting of the index wins over that of the cluster."""
-    del state
     value = copy.group.index.enable
     if value in {"none", "new_primaries"} or (value == "primaries" and not copy.primary):
         return f"allocations are restricted by [enable={value}]"
     return None
 
 
-def closed_index(state: State, copy: Copy) -> Objection:
+def closed_index(_state: State, copy: Copy) -> Objection:
     """The engine moves a closed index only if it was closed on 7.2 or later."""
-    del state
     return "the index was closed before version 7.2" if copy.group.index.fixed else None
 
 
-def replica_after_primary_active(state: State, copy: Copy) -> Objection:
+def replica_after_primary_active(_state: State, copy: Copy) -> Objection:
     """A replica is copied from its primary, so the primary must be assigned."""
-    del state
     primary = copy.group.primary
     if primary is copy or (primary is not None and primary.place is not None):
         return None
@@ -101,22 +96,20 @@ def replica_after_primary_active(state: State, copy: Copy) -> Objection:
 # About a copy and a node.
 
 
-def same_shard(state: State, copy: Copy, place: Place) -> Objection:
+def same_shard(_state: State, copy: Copy, place: Place) -> Objection:
     """Two copies of a shard are never on one node."""
-    del state
     for other in copy.group.copies:
         if other.place is place:
             return "a copy of this shard is already allocated to this node"
     return None
 
 
-def node_version(state: State, copy: Copy, place: Place) -> Objection:
+def node_version(_state: State, copy: Copy, place: Place) -> Objection:
     """A primary never moves to an older node, and a replica never to a node older than that of its primary.
 
     OpenSearch means to keep a segment-replicated primary off nodes that are newer than its replicas, but never does: it
     looks for the type of replication in the node's settings, where no setting of an index may be (OpenSearch #19236).
     """
-    del state
     primary = copy.group.primary
     if primary is not copy:
         holder = None if primary is None else primary.place
@@ -171,12 +164,11 @@ def shards_limit(state: State, copy: Copy, place: Place) -> Objection:
     return None
 
 
-def disk_threshold(state: State, copy: Copy, place: Place) -> Objection:
+def disk_threshold(_state: State, copy: Copy, place: Place) -> Objection:
     """With the copy, the disk stays below the low watermark.
 
     The engine is less strict: it counts the low watermark without the copy. But then the node takes no further copy.
     """
-    del state
     most = place.most_bytes
     if most is None or place.used_bytes + copy.size_bytes <= most:
         return None

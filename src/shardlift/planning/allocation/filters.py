@@ -44,9 +44,8 @@ class Filter:
         if allowed:
             return None
         does = "matches" if self.kind == "exclude" else "does not match"
-        prefix = "cluster.routing" if self.scope == "cluster" else "index.routing"
         filters = " and ".join(f'{key}:"{",".join(words)}"' for key, words in self.terms)
-        return f"node {does} {self.scope} setting [{prefix}.allocation.{self.kind}] filters [{filters}]"
+        return f"node {does} {self.scope} setting [{self.scope}.routing.allocation.{self.kind}] filters [{filters}]"
 
     @property
     def names_ids(self) -> bool:

@@ -19,9 +19,8 @@ from shardlift.model import (
 )
 from shardlift.planning.allocation.filters import Filter, filters_of
 from shardlift.planning.allocation.limits import most_used_bytes, whole, words, zone_attribute
+from shardlift.planning.roles import roles
 from shardlift.planning.safety import loses_last_copy
-
-_DEFAULT_ROLES = frozenset({"data", "ingest", "cluster_manager"})
 
 Release = tuple[bool, Version]
 
@@ -86,7 +85,7 @@ class Index:
     `expands`: the bounds of `auto_expand_replicas`, if it is set. An upper bound of None means a copy on every node.
     """
 
-    seen: IndexSeen
+    name: str
     constraints: Constraints
     wanted: int
     limit: int
@@ -95,10 +94,6 @@ class Index:
     fixed: bool
     expands: tuple[int, int | None] | None
     groups: list[Group] = field(default_factory=list)
-    name: str = field(init=False)
-
-    def __post_init__(self) -> None:
-        self.name = self.seen.name
 
 
 @dataclass(slots=True, eq=False)
@@ -137,7 +132,7 @@ def _stops(place: Place) -> bool:
 
 @dataclass(slots=True, eq=False)
 class State:
-    """A cluster. `zones`: the number of values of each awareness attribute. `tiers`: whether the engine has data tiers.
+    """A cluster. `zones`: the number of values of each awareness attribute.
 
     `node_limit`: most copies on one node, 0 for no limit. `target`: the release that nodes return with. `unplaced`: the
     unassigned copies. `exchanges_left`: how many exchanges of two copies may still be tried. `common_bytes`: the size
@@ -151,7 +146,6 @@ class State:
     attributes: tuple[str, ...]
     zone_attribute: str
     node_limit: int
-    tiers: bool
     target: Release
     target_rank: int
     exempts_expanded: bool
@@ -246,7 +240,6 @@ def build_state(seen: Observation, nodes: Sequence[Node], target: Release) -> St
         attributes=attributes,
         zone_attribute=zone,
         node_limit=whole(settings.effective("cluster.routing.allocation.total_shards_per_node")),
-        tiers=any(node.engine is EngineKind.ELASTICSEARCH for node in seen.nodes),
         target=target,
         target_rank=ranks[target],
         exempts_expanded=all(node.exempts_expanded for node in seen.nodes),
@@ -284,7 +277,7 @@ def _absent(number: int, node: Node, rank: int, release: Release, attributes: tu
         name=node.name,
         id="",
         address=node.address,
-        roles=frozenset(node.roles) or _DEFAULT_ROLES,
+        roles=roles(node, None),
         attributes=known,
         rank=rank,
         release=release,
@@ -301,19 +294,20 @@ def _add_indices(state: State, seen: Observation) -> None:
     effective = {key: settings.effective(key) or "" for key in keys if key.startswith("cluster.routing.allocation.")}
     filters = filters_of(effective, "cluster")
     enable = effective.get("cluster.routing.allocation.enable") or "all"
+    has_tiers = any(node.engine is EngineKind.ELASTICSEARCH for node in seen.nodes)
     known: dict[_Sort, Constraints] = {}
     for index in seen.indices:
-        state.indices[index.name] = _index(index, _constraints(index, filters, known, tiers=state.tiers), enable)
+        state.indices[index.name] = _index(index, _constraints(index, filters, known, tiers=has_tiers), enable)
     for copy in seen.shards:
         if copy.index not in state.indices:
             bare = IndexSeen(copy.index, None, None, 1, len(seen.groups[copy.group]) - 1, closed=False, settings={})
-            state.indices[copy.index] = _index(bare, _constraints(bare, filters, known, tiers=state.tiers), enable)
+            state.indices[copy.index] = _index(bare, _constraints(bare, filters, known, tiers=has_tiers), enable)
 
 
 def _index(seen: IndexSeen, constraints: Constraints, enable: str) -> Index:
     allocation = "index.routing.allocation."
     return Index(
-        seen=seen,
+        name=seen.name,
         constraints=constraints,
         wanted=seen.replicas + 1,
         limit=whole(seen.settings.get(f"{allocation}total_shards_per_node")),

@@ -260,8 +260,7 @@ def _share(order: int, row: StepRow, took: _Took | None, now: datetime) -> _Part
     """Return the rest of work that began with the row. None: nobody knows how long it takes."""
     if took is None:
         return None
-    running = row.status is StepStatus.RUNNING and row.begin is not None
-    spent_s = max((now - row.begin).total_seconds(), 0.0) if running and row.begin else 0.0
+    spent_s = max((now - row.begin).total_seconds(), 0.0) if row.status is StepStatus.RUNNING and row.begin else 0.0
     return _Part(order, max(took.mean_s - spent_s, 0.0), took.deviation_s, max(spent_s - took.mean_s, 0.0))
 
 
@@ -314,9 +313,11 @@ def _measured(task: Task) -> Mapping[int, _Took]:
         seen = other if row.attempts > 1 or (row.node, row.order) in odd_ones else clean
         seen[row.order].append(_spent_s(_without_people(row)))
         if row.order == _DRAIN and row.node in firsts:
-            seen[_SPARE_BOOT].append(_spare_boot_s(row))
+            seen[_SPARE_BOOT].append(_read_seconds(row, "spare_boot_s"))
         if row.order == _HOLD:
-            seen[_LEASES].append(_lease_wait_s(row) if row.evidence.get("leases_again") is True else 0.0)
+            seen[_LEASES].append(
+                _read_seconds(row, "leases_waited_s") if row.evidence.get("leases_again") is True else 0.0
+            )
     return {order: _took(clean.get(order) or other[order]) for order in clean.keys() | other.keys()}
 
 
@@ -326,18 +327,13 @@ def _spent_s(row: StepRow) -> float:
     assert row.end is not None, "it has ended"
     spent_s = (row.end - row.begin).total_seconds()
     if row.order in (_DRAIN, _HOLD):
-        spent_s -= _spare_boot_s(row) + _lease_wait_s(row)
+        spent_s -= _read_seconds(row, "spare_boot_s" if row.order == _DRAIN else "leases_waited_s")
     return max(spent_s, 0.0)
 
 
-def _spare_boot_s(row: StepRow) -> float:
-    seconds = row.evidence.get("spare_boot_s")
-    return float(seconds) if row.order == _DRAIN and isinstance(seconds, int | float) else 0.0
-
-
-def _lease_wait_s(row: StepRow) -> float:
-    seconds = row.evidence.get("leases_waited_s")
-    return float(seconds) if row.order == _HOLD and isinstance(seconds, int | float) else 0.0
+def _read_seconds(row: StepRow, key: str) -> float:
+    seconds = row.evidence.get(key)
+    return float(seconds) if isinstance(seconds, int | float) else 0.0
 
 
 def _took(seen: Sequence[float]) -> _Took:

@@ -72,12 +72,13 @@ def judge_load(before: tuple[NodeSeen, ...], now: tuple[NodeSeen, ...], gates: G
         return LoadSeen(Load.ALARM, "the node load is unknown")
     earlier = {node.name: node for node in before}
     limits = {name: limit for name, limit in gates.limits.items() if name not in _NO_LOAD}
+    tighter = {name: limit * _LATENCY_CALM_SHARE for name, limit in limits.items() if name in _LATENCIES}
     asked = (
         (Load.ALARM, _unknown(now)),
         (Load.ALARM, _closed(earlier, now, limits)),
         (Load.BUSY, _above(earlier, now, calm=False)),
         (Load.FAIR, _above(earlier, now, calm=True)),
-        (Load.FAIR, _closed(earlier, now, _tighter(limits))),
+        (Load.FAIR, _closed(earlier, now, tighter)),
         (Load.FAIR, (f"{node.name} has just joined" for node in now if node.name not in earlier)),
     )
     return next((LoadSeen(load, why) for load, found in asked for why in found), LoadSeen(Load.CALM))
@@ -150,7 +151,3 @@ def _above(earlier: Mapping[str, NodeSeen], nodes: tuple[NodeSeen, ...], *, calm
 def _closed(earlier: Mapping[str, NodeSeen], nodes: tuple[NodeSeen, ...], limits: Mapping[str, float]) -> Iterator[str]:
     for finding in closed_gates(earlier, nodes, limits):
         yield f"{finding.rule}: {finding.subject}: {finding.evidence}"
-
-
-def _tighter(limits: Mapping[str, float]) -> dict[str, float]:
-    return {name: limit * _LATENCY_CALM_SHARE for name, limit in limits.items() if name in _LATENCIES}

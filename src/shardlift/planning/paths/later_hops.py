@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from shardlift.model import Cluster, ClusterSettings, Image, IndexSeen, NodeSeen, Observation, PlannedHop
+from shardlift.model import Cluster, ClusterSettings, Image, IndexSeen, Observation, PlannedHop
 from shardlift.planning.paths.reindexing import survives_rebuild
 from shardlift.planning.rules.archived_settings import dropped_settings
 from shardlift.planning.rules.rule_input import RuleInput
@@ -17,21 +17,17 @@ def foreseen(rule_input: RuleInput, planned: tuple[PlannedHop, ...], source: Ima
     full-cluster restart has also cleared the transient ones. All else is as today. The caller replaces the image and
     what is known of it.
     """
-    last = planned[-1]
     return replace(
         rule_input,
         seen=replace(_later(rule_input.seen, planned), settings=_later_settings(rule_input, source)),
         cluster=_on(rule_input.cluster, source),
-        image=last.image,
+        image=planned[-1].image,
     )
 
 
 def _later(seen: Observation, planned: tuple[PlannedHop, ...]) -> Observation:
     last = planned[-1]
-
-    def member(node: NodeSeen) -> NodeSeen:
-        return replace(node, engine=last.engine, version=last.version)
-
+    nodes = tuple(replace(node, engine=last.engine, version=last.version) for node in seen.nodes)
     made = {name: (hop.engine, hop.version) for hop in planned for name in hop.rebuild}
 
     def rebuilt(index: IndexSeen) -> IndexSeen:
@@ -41,7 +37,7 @@ def _later(seen: Observation, planned: tuple[PlannedHop, ...]) -> Observation:
     indices = tuple(rebuilt(index) if index.name in made else index for index in seen.indices)
     # The engine's own check is about its next major version only. Each hop asks it again when it begins.
     readiness = None if seen.readiness is None else replace(seen.readiness, deprecations=())
-    return replace(seen, nodes=tuple(member(node) for node in seen.nodes), indices=indices, readiness=readiness)
+    return replace(seen, nodes=nodes, indices=indices, readiness=readiness)
 
 
 def _later_settings(rule_input: RuleInput, source: Image) -> ClusterSettings:

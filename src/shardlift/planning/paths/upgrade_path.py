@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import replace
-from itertools import pairwise
 
 from shardlift.model import EngineKind, Image, IndexSeen, PlannedHop, Version
 from shardlift.planning.paths.versions import cannot_open, hop_allowed
@@ -79,10 +78,10 @@ def plan_hops(start: Release, way: Sequence[Image], indices: Iterable[IndexSeen]
     An index is rebuilt as late as possible: on a newer release, it lasts for more hops. If nobody knows which version
     created it, it counts as too old for the first hop.
     """
-    releases = [start, *((image.engine, image.version) for image in way)]
+    sources = [start, *((image.engine, image.version) for image in way)]
     known = {index.name: index for index in indices}
     planned = []
-    for (source, _), image in zip(pairwise(releases), way, strict=True):
+    for source, image in zip(sources[:-1], way, strict=True):
         closed = tuple(sorted(name for name, index in known.items() if cannot_open(image, index) is not None))
         known |= {name: replace(known[name], created_by=source[0], created_on=source[1]) for name in closed}
         planned.append(PlannedHop(*source, image, closed))

@@ -29,8 +29,7 @@ def order_nodes(nodes: Iterable[Node], seen: Observation) -> tuple[Node, ...]:
     masters_node = next((node for node in nodes if node.name == seen.elected), None)
     zones = _zones_in_order(nodes, masters_node)
 
-    def rank(item: tuple[int, Node]) -> tuple[bool, bool, bool, int, int, int]:
-        position, node = item
+    def rank(node: Node) -> tuple[bool, bool, bool, int, int]:
         member = seen.node(node.name)
         return (
             member is not None,
@@ -38,10 +37,9 @@ def order_nodes(nodes: Iterable[Node], seen: Observation) -> tuple[Node, ...]:
             node is masters_node,
             tier(node, member),
             zones.index(node.zone),
-            position,
         )
 
-    return tuple(node for _, node in sorted(enumerate(nodes), key=rank))
+    return tuple(sorted(nodes, key=rank))
 
 
 def make_batches(rule_input: RuleInput) -> Batches:
@@ -90,7 +88,8 @@ def _grouped(rule_input: RuleInput, limit: int) -> Batches:
         fits = (
             not (alone or repair)
             and len(last) < limit
-            and _alike(rule_input, last[0], node)
+            and last[0].zone == node.zone
+            and tier(last[0], members[last[0].name]) == tier(node, members[node.name])
             and not mine & held
             and sum(_can_lead(rule_input, one) for one in (*last, node)) <= masters
         )
@@ -142,16 +141,8 @@ def _place(rule_input: RuleInput, node: Node) -> tuple[bool, int, str]:
 
 def _zones_in_order(nodes: Iterable[Node], masters_node: Node | None) -> list[str]:
     """Return the zones in the order of the nodes, that of the elected master last."""
-    zones = list(dict.fromkeys(node.zone for node in nodes))
-    if masters_node is not None:
-        zones.remove(masters_node.zone)
-        zones.append(masters_node.zone)
-    return zones
-
-
-def _alike(rule_input: RuleInput, one: Node, other: Node) -> bool:
-    members = rule_input.seen.members
-    return one.zone == other.zone and tier(one, members[one.name]) == tier(other, members[other.name])
+    last = None if masters_node is None else masters_node.zone
+    return sorted(dict.fromkeys(node.zone for node in nodes), key=lambda zone: zone == last)
 
 
 def _can_lead(rule_input: RuleInput, node: Node) -> bool:

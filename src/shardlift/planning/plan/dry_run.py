@@ -67,10 +67,8 @@ def _planned(rule_input: RuleInput) -> tuple[Plan | None, Forecast | None, tuple
     canary = next((node.name for node in draft.nodes if node.canary), None)
     findings += stuck_findings(rule_input, dry_run, refused, canary)
     if any(finding.severity is Severity.BLOCK for finding in findings):
-        plan = None
-    if plan is not None:
-        plan = _with_amounts(plan, dry_run)
-    return plan, dry_run, findings
+        return None, dry_run, findings
+    return _with_amounts(draft, dry_run), dry_run, findings
 
 
 def _with_amounts(plan: Plan, dry_run: Forecast) -> Plan:
@@ -206,8 +204,7 @@ class _Walk:
         state, chooser = self._state, self._chooser
         if node.drained:
             freshest = (state.places[node.fills],) if node.fills else self._freshest
-            tiers = [freshest] if freshest else []
-            self._drain(place, tally, drain(state, chooser, place, tiers=tiers))
+            self._drain(place, tally, drain(state, chooser, place, tiers=[freshest]))
         elif node.moves_last_copies:
             self._drain(place, tally, drain(state, chooser, place, self._leaves))
 
@@ -255,18 +252,15 @@ class _Walk:
         for copy, target in drained.moved.items():
             tally.add(target.name, copy.size_bytes)
             if first or self._on_move is not None:
-                self._moved(copy, place, target, first=first)
+                move = Move(copy.group.index.name, copy.group.shard, place.name, target.name)
+                if self._on_move is not None:
+                    self._on_move(move)
+                # The engine would refuse a move to a spare node that has not joined yet.
+                if first and target.id and len(self._first_moves) < _FIRST_MOVES_MAX:
+                    self._first_moves.append(move)
         tally.dropped += len(drained.dropped)
         for copy in drained.stuck:
             held = copy.last
             tally.held += held
             tally.kept += not held
             self._obstacles.add(copy, place, held=held)
-
-    def _moved(self, copy: Copy, source: Place, target: Place, *, first: bool) -> None:
-        move = Move(copy.group.index.name, copy.group.shard, source.name, target.name)
-        if self._on_move is not None:
-            self._on_move(move)
-        # The engine would refuse a move to a spare node that has not joined yet.
-        if first and target.id and len(self._first_moves) < _FIRST_MOVES_MAX:
-            self._first_moves.append(move)

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Collection
 from dataclasses import dataclass
 
-from shardlift.model import EngineKind, Finding, Move, Version
-from shardlift.planning.advice.blocked_copies import Obstacles, held_findings
+from shardlift.model import EngineKind, Finding, Move
+from shardlift.planning.advice.blocked_copies import held_findings
 from shardlift.planning.allocation.chooser import Chooser
 from shardlift.planning.allocation.evacuation import drain
-from shardlift.planning.allocation.state import Copy, Place, State, build_state
+from shardlift.planning.allocation.state import Copy, build_state
 from shardlift.planning.rules.rule_input import RuleInput
 
 Group = tuple[str, int]
@@ -44,7 +44,8 @@ def departures(
     twice. Nodes in `closed` get nothing. Large copies move first, which ends soonest. With segment replication, the
     primary moves after its replicas, since an older node may be unable to read the segments of a newer one.
     """
-    state = build_state(rule_input.seen, rule_input.cluster.nodes, _release(rule_input))
+    release = rule_input.image.engine is EngineKind.OPENSEARCH, rule_input.image.version
+    state = build_state(rule_input.seen, rule_input.cluster.nodes, release)
     place = state.places.get(source)
     if place is None:
         return Departures((), (), ())
@@ -55,25 +56,14 @@ def departures(
     wanted = frozenset(groups)
     chooser = Chooser(state)
     tiers = [[state.places[name] for name in names if name in state.places] for names in (first, preferred)]
-    moved = drain(state, chooser, place, _leaves(wanted), tiers=[tier for tier in tiers if tier]).moved
+    moved = drain(state, chooser, place, lambda copy: _group(copy) in wanted and copy.started, tiers=tiers).moved
     order = sorted(moved, key=_order)
     left = [copy for copy in place.copies if _group(copy) in wanted]
     return Departures(
         moves=tuple(Move(*_group(copy), source, moved[copy].name) for copy in order),
         sizes_bytes=tuple(copy.size_bytes for copy in order),
-        stuck=_stuck(rule_input, state, place, left),
+        stuck=held_findings(rule_input, state, place, left),
     )
-
-
-def _leaves(wanted: frozenset[Group]) -> Callable[[Copy], bool]:
-    return lambda copy: _group(copy) in wanted and copy.started
-
-
-def _stuck(rule_input: RuleInput, state: State, place: Place, left: list[Copy]) -> tuple[Finding, ...]:
-    obstacles = Obstacles(state)
-    for copy in left:
-        obstacles.add(copy, place, held=copy.last)
-    return held_findings(rule_input, obstacles)
 
 
 def _order(copy: Copy) -> tuple[bool, int, str, int]:
@@ -83,7 +73,3 @@ def _order(copy: Copy) -> tuple[bool, int, str, int]:
 
 def _group(copy: Copy) -> Group:
     return copy.group.index.name, copy.group.shard
-
-
-def _release(rule_input: RuleInput) -> tuple[bool, Version]:
-    return rule_input.image.engine is EngineKind.OPENSEARCH, rule_input.image.version

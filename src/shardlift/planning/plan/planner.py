@@ -35,7 +35,7 @@ def draft_plan(rule_input: RuleInput) -> Plan:
     """Return the plan without asking whether it is allowed. The dry run needs it in any case."""
     if rule_input.downtime:
         return downtime_plan(rule_input)
-    members = {member.name: member for member in rule_input.seen.nodes}
+    members = rule_input.seen.members
     batches = make_batches(rule_input)
     # A node that is repaired cannot be the canary: nobody would wait with a node missing.
     ordered = (node.name for batch in batches for node in batch)

@@ -31,15 +31,15 @@ def with_spares(plan: Plan, rule_input: RuleInput) -> Plan:
         return _spare_of(nodes[node.name], rule_input, aware=aware) if node.drained else None
 
     batches: list[tuple[NodePlan, ...]] = []
-    for spare, found in groupby((node for batch in plan.batches for node in batch), key=run):
+    for spare, found in groupby(plan.nodes, key=run):
         members = list(found)
         for before, node in zip((None, *members), members, strict=False):
             last = spare is not None and node is members[-1]
             # A canary returns without copies, and waits for an approval.
             over = takes_over and not node.canary
             fills = None if spare is None else spare if before is None else before.name
-            changed = replace(node, spare=spare, fills=fills, takes_over=last and over)
-            batches.append((replace(changed, empties_spare=last and not over),))
+            changed = replace(node, spare=spare, fills=fills, takes_over=last and over, empties_spare=last and not over)
+            batches.append((changed,))
     return replace(plan, batches=tuple(batches))
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from shardlift.model import ALLOCATION_ENABLE, Finding, Health, NodeSeen, Observation, ShardCopy
+from shardlift.model import ALLOCATION_ENABLE, Finding, Health, NodeSeen, Observation
 from shardlift.model.finding import FindingTag
 from shardlift.planning.advice.changes import keep_replicas
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
@@ -52,7 +52,9 @@ def cluster_healthy(rule_input: RuleInput) -> Iterator[Finding]:
             remedy="wait until GET _cluster/health shows no relocating or initializing shards, then try again",
             tag=FindingTag.PASSES_BY_ITSELF,
         )
-    unexplained = _unexplained(rule_input)
+    unexplained = unexplained_unassigned(rule_input.seen)
+    if rule_input.repairs:
+        unexplained = tuple(copy for copy in unexplained if not left_behind(copy, rule_input.seen.groups[copy.group]))
     if unexplained:
         shown = [f"{c.index}[{c.shard}] {c.unassigned_reason or ''}".strip() for c in unexplained]
         one = unexplained[0]
@@ -80,13 +82,6 @@ def _surplus_replicas(seen: Observation, name: str) -> str:
     if not 0 <= replicas < index.replicas:
         return ""
     return advise(", or {}, which keeps every started copy", keep_replicas(index, replicas))
-
-
-def _unexplained(rule_input: RuleInput) -> list[ShardCopy]:
-    unexplained = unexplained_unassigned(rule_input.seen)
-    if not rule_input.repairs:
-        return list(unexplained)
-    return [copy for copy in unexplained if not left_behind(copy, rule_input.seen.groups[copy.group])]
 
 
 def cluster_state_at_rest(rule_input: RuleInput) -> Iterator[Finding]:
@@ -169,13 +164,15 @@ def load_low(rule_input: RuleInput) -> Iterator[Finding]:
     if not rule_input.load_check:
         return
     for node in rule_input.seen.nodes:
-        for words in _loads(node):
-            yield blocks(
-                node.name,
-                reason="the node is too busy, or its load is unknown",
-                evidence=words,
-                remedy="wait until GET _cat/nodes shows lower load and CPU usage, or set cluster_load_check to false",
-            )
+        for what, value, limit in load_figures(node):
+            if value is None or value >= limit:
+                yield blocks(
+                    node.name,
+                    reason="the node is too busy, or its load is unknown",
+                    evidence=f"{what} is unknown" if value is None else f"{what} is {value:.2f}, the limit is {limit}",
+                    remedy="wait until GET _cat/nodes shows lower load and CPU usage, or set cluster_load_check to "
+                    "false",
+                )
 
 
 def load_figures(node: NodeSeen) -> tuple[tuple[str, float | None, float], ...]:
@@ -187,11 +184,3 @@ def load_figures(node: NodeSeen) -> tuple[tuple[str, float | None, float], ...]:
         ("CPU percent", node.cpu_percent, _CPU_PERCENT_MAX),
         ("load per processor", load, _LOAD_PER_PROCESSOR_MAX),
     )
-
-
-def _loads(node: NodeSeen) -> Iterator[str]:
-    for what, value, limit in load_figures(node):
-        if value is None:
-            yield f"{what} is unknown"
-        elif value >= limit:
-            yield f"{what} is {value:.2f}, the limit is {limit}"

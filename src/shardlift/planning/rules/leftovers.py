@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
-from shardlift.model import ClusterSettings, Finding, TaskKind
+from shardlift.model import ALLOCATION_ENABLE, ClusterSettings, Finding, TaskKind
 from shardlift.model.finding import FindingTag
 from shardlift.planning.advice.changes import change_settings, lift_settings
 from shardlift.planning.allocation.filters import matches
@@ -15,7 +15,6 @@ from shardlift.text.printed import request
 from shardlift.text.readable import some
 from shardlift.text.remedy import advise, join_remedies
 
-_ENABLE = "cluster.routing.allocation.enable"
 _INDEX_ENABLE = "index.routing.allocation.enable"
 READ_ONLY = ("cluster.blocks.read_only", "cluster.blocks.read_only_allow_delete")
 _STORE_MODE = "cluster.remote_store.compatibility_mode"  # of OpenSearch
@@ -112,12 +111,12 @@ def allocation_enabled(rule_input: RuleInput) -> Iterator[Finding]:
     setting behind.
     """
     settings = rule_input.seen.settings
-    value = settings.effective(_ENABLE)
+    value = settings.effective(ALLOCATION_ENABLE)
     if value is not None and value.lower() != "all":
         yield blocks(
             reason="shard allocation is restricted",
-            evidence=f"{_ENABLE} is {value!r}",
-            remedy=lift_settings(settings, {_ENABLE: "all"}),
+            evidence=f"{ALLOCATION_ENABLE} is {value!r}",
+            remedy=lift_settings(settings, {ALLOCATION_ENABLE: "all"}),
             tag=FindingTag.ALLOCATION_CAN_BE_ENABLED,
         )
     for index in rule_input.seen.indices:

@@ -209,13 +209,10 @@ def check_single_node(rule_input: RuleInput) -> tuple[Finding, ...]:
     The rules about availability would only repeat that the node is alone.
     """
     rules = tuple(rule for rule in PLAN_RULES if rule not in _DOWNTIME_ONLY)
-    found = *_ask((availability.data_nodes_minimum,), rule_input), *_ask(rules, _with_downtime(rule_input))
+    with_downtime = replace(rule_input, downtime=True, strategy=Strategy.IN_PLACE, canary=False)
+    found = *_ask((availability.data_nodes_minimum,), rule_input), *_ask(rules, with_downtime)
     order_of = [rule.__name__ for rule in PLAN_RULES]
     return tuple(sorted(found, key=lambda finding: order_of.index(finding.rule)))
-
-
-def _with_downtime(rule_input: RuleInput) -> RuleInput:
-    return replace(rule_input, downtime=True, strategy=Strategy.IN_PLACE, canary=False)
 
 
 def check_hosts(rule_input: RuleInput) -> tuple[Finding, ...]:

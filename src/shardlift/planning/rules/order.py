@@ -40,14 +40,11 @@ class _Batch:
 
 def _walk(rule_input: RuleInput) -> Iterator[_Batch]:
     away = {node.name for node in rule_input.out}
-    together = () if rule_input.node is None else (rule_input.node, *_mates(rule_input))
+    mates = (node for node in rule_input.cluster.nodes if node.name in rule_input.mates)
+    together = () if rule_input.node is None else (rule_input.node, *mates)
     for nodes in rule_input.batches or ((together,) if together else ()):
         yield _Batch(nodes, frozenset(away))
         away -= {node.name for node in nodes}
-
-
-def _mates(rule_input: RuleInput) -> Iterator[Node]:
-    return (node for node in rule_input.cluster.nodes if node.name in rule_input.mates)
 
 
 def unavailable_budget(rule_input: RuleInput) -> Iterator[Finding]:

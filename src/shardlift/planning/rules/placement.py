@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from shardlift.model import AWARENESS, EngineKind, Finding, IndexSeen, Strategy, TaskKind, Version, forced_setting
+from shardlift.model import AWARE_OF, EngineKind, Finding, IndexSeen, Strategy, TaskKind, Version, forced_setting
 from shardlift.planning.advice.changes import change_settings, delete_index, drop_replicas, lift_settings
 from shardlift.planning.allocation.limits import words
 from shardlift.planning.roles import expected_data
@@ -73,7 +73,7 @@ def zones_present(rule_input: RuleInput) -> Iterator[Finding]:
     settings = rule_input.seen.settings
     data = [node for node in rule_input.seen.nodes if node.holds_data]
     names = {node.name for node in data}
-    for attribute in words(settings.effective(AWARENESS + "attributes")):
+    for attribute in words(settings.effective(AWARE_OF)):
         key = forced_setting(attribute)
         here = {node.attributes[attribute] for node in data if attribute in node.attributes}
         if attribute == rule_input.zone_attribute:
@@ -95,7 +95,7 @@ def zones_present(rule_input: RuleInput) -> Iterator[Finding]:
             yield warns(
                 some(without),
                 reason=f"these data nodes receive no shards, because they lack the awareness attribute {attribute}",
-                evidence=f"{AWARENESS}attributes is {settings.effective(AWARENESS + 'attributes')}",
+                evidence=f"{AWARE_OF} is {settings.effective(AWARE_OF)}",
                 remedy=f"set node.attr.{attribute} in their configuration and restart them",
             )
 
@@ -212,9 +212,11 @@ def dangling_indices(rule_input: RuleInput) -> Iterator[Finding]:
     """
     found = rule_input.seen.dangling
     if found is None:
+        elastic = (node for node in rule_input.seen.nodes if node.engine is EngineKind.ELASTICSEARCH)
+        too_old = any(node.version < _FIRST_DANGLING for node in elastic)
         yield warns(
             reason="there may be dangling indices, which are lost when a node is evacuated",
-            evidence="Elasticsearch before 7.9 cannot list them" if _mute(rule_input) else "GET _dangling failed",
+            evidence="Elasticsearch before 7.9 cannot list them" if too_old else "GET _dangling failed",
             remedy="search the node logs for 'dangling'; if GET _cat/indices lists every index you expect, continue",
         )
     elif found:
@@ -230,8 +232,3 @@ def dangling_indices(rule_input: RuleInput) -> Iterator[Finding]:
                 request("DELETE _dangling/UUID?accept_data_loss=true"),
             ),
         )
-
-
-def _mute(rule_input: RuleInput) -> bool:
-    elastic = (node for node in rule_input.seen.nodes if node.engine is EngineKind.ELASTICSEARCH)
-    return any(node.version < _FIRST_DANGLING for node in elastic)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from datetime import timedelta
 
 from shardlift.model import Deprecation, EngineKind, Finding, HostSeen, Image, TaskKind
@@ -39,7 +39,10 @@ def known_faults(rule_input: RuleInput) -> Iterator[Finding]:
     running = {(node.engine, node.version) for node in nodes}
     faults = faults_of(image.engine, image.version)
     has = {plugin.name for node in nodes for plugin in node.plugins} | {one.name for one in rule_input.seen.indices}
-    has |= {*_present(rule_input, {fault.setting for fault in faults if fault.setting is not None})}
+    for setting in {fault.setting for fault in faults if fault.setting is not None}:
+        key, _, value = setting.partition("=")
+        if _in_force(rule_input, key, value) or any(one.settings.get(key) == value for one in rule_input.seen.indices):
+            has.add(setting)
     has |= {"type=nested"} if rule_input.seen.readiness and rule_input.seen.readiness.nested_documents else set()
     for fault in faults:
         if fault.concerns(running, has):
@@ -49,15 +52,6 @@ def known_faults(rule_input: RuleInput) -> Iterator[Finding]:
                 evidence=fault.source,
                 remedy=fault.better,
             )
-
-
-def _present(rule_input: RuleInput, wanted: Iterable[str]) -> Iterator[str]:
-    """Yield those `key=value` that the cluster, an index or a node's file has."""
-    seen = rule_input.seen
-    for one in wanted:
-        key, _, value = one.partition("=")
-        if _in_force(rule_input, key, value) or any(index.settings.get(key) == value for index in seen.indices):
-            yield one
 
 
 def _in_files(rule_input: RuleInput, key: str, value: str) -> list[str]:

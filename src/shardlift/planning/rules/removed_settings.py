@@ -86,26 +86,23 @@ def _instead(key: str, removed: RemovedSetting) -> str:
     return "" if removed.instead is None else f"; {removed.instead}"
 
 
-def _while_closed(index: IndexSeen, key: str) -> str:
-    """Return the requests that remove a setting which only a closed index may lose."""
+def _while_closed(rule_input: RuleInput, names: list[str], key: str) -> str:
+    """Return the requests that remove a setting which only a closed index may lose.
+
+    The indices are not closed together, so that only one is away at a time.
+    """
+    index = next(index for index in rule_input.seen.indices if index.name == names[0])
     remove = change_indices([index.name], {key: None})
+    others = "; then repeat this for the other indices" if len(names) > 1 else ""
     if index.closed:
-        return remove
+        return remove + others
     return advise(
-        "{}, {}, {}; the index rejects searches and writes while it is closed",
+        "{}, {}, {}; the index rejects searches and writes while it is closed{}",
         request("POST {}/_close", index.name),
         remove,
         request("POST {}/_open", index.name),
+        others,
     )
-
-
-def _others(names: list[str]) -> str:
-    """They are not closed together, so that only one index is away at a time."""
-    return "; then repeat this for the other indices" if len(names) > 1 else ""
-
-
-def _index(rule_input: RuleInput, name: str) -> IndexSeen:
-    return next(index for index in rule_input.seen.indices if index.name == name)
 
 
 def _archived(rule_input: RuleInput, indices: Mapping[str, list[str]]) -> Iterator[Finding]:
@@ -120,9 +117,7 @@ def _archived(rule_input: RuleInput, indices: Mapping[str, list[str]]) -> Iterat
                 some(names),
                 reason="an earlier upgrade archived a setting of these indices",
                 evidence=key,
-                remedy=_while_closed(_index(rule_input, names[0]), every) + _others(names)
-                if static
-                else change_indices(names, {every: None}),
+                remedy=_while_closed(rule_input, names, every) if static else change_indices(names, {every: None}),
             )
 
 
@@ -153,7 +148,7 @@ def _removed_from_indices(rule_input: RuleInput, indices: Mapping[str, list[str]
                 reason="the target version does not support a setting of these indices, so upgraded nodes reject "
                 "their shards",
                 evidence=key,
-                remedy=_while_closed(_index(rule_input, names[0]), key) + _others(names),
+                remedy=_while_closed(rule_input, names, key),
             )
 
 

@@ -53,10 +53,7 @@ def turns_aware(rule_input: RuleInput) -> bool:
     It does if no awareness is set and every copy then has a place. Earlier, the first node of a second zone would take
     half of all copies.
     """
-    return (
-        _may_turn(rule_input)
-        and not_apart(_later(rule_input), rule_input.seen.indices, rule_input.zone_attribute) is None
-    )
+    return _may_turn(rule_input) and _find_awareness_problem(rule_input) is None
 
 
 def not_apart(nodes: Iterable[NodeSeen], indices: Iterable[IndexSeen], attribute: str) -> str | None:
@@ -79,16 +76,18 @@ def _may_turn(rule_input: RuleInput) -> bool:
     return rule_input.spreads and not words(rule_input.seen.settings.effective(AWARE_OF))
 
 
-def _later(rule_input: RuleInput) -> Iterator[NodeSeen]:
-    """Return the nodes as they are after the change of zones."""
-    attribute = rule_input.zone_attribute
-    for node in rule_input.seen.nodes:
-        zone = rule_input.to_zones.get(node.name)
-        yield node if zone is None else replace(node, attributes={**node.attributes, attribute: zone})
+def _find_awareness_problem(rule_input: RuleInput) -> str | None:
+    """Return `not_apart` for the nodes as they are after the change of zones."""
+    attribute, zones = rule_input.zone_attribute, rule_input.to_zones
+    later = (
+        replace(node, attributes={**node.attributes, attribute: zones[node.name]}) if node.name in zones else node
+        for node in rule_input.seen.nodes
+    )
+    return not_apart(later, rule_input.seen.indices, attribute)
 
 
 def _awareness_finding(rule_input: RuleInput) -> Finding:
-    problem = not_apart(_later(rule_input), rule_input.seen.indices, rule_input.zone_attribute)
+    problem = _find_awareness_problem(rule_input)
     turn_on = put_settings("persistent", AWARE_OF, rule_input.zone_attribute)
     return warns(
         reason=f"the engine will not spread shard copies across the zones: {problem}"
