@@ -69,10 +69,6 @@ class Event:
     order: SubStep
 
 
-def _ignore(_event: Event) -> None:
-    return None
-
-
 class Executor:
     """Runs one task to its end. It stops earlier if it loses its cluster lease or the database, or if it is cancelled.
 
@@ -81,11 +77,7 @@ class Executor:
     """
 
     def __init__(
-        self,
-        context: ClusterContext,
-        task: Task,
-        observer: Callable[[Event], None] = _ignore,
-        try_later: TryLater | None = None,
+        self, context: ClusterContext, task: Task, observer: Callable[[Event], None], try_later: TryLater
     ) -> None:
         self._context = context
         self._task = task
@@ -111,12 +103,10 @@ class Executor:
                 return await self._end.fail(Stop(failed.node, SubStep(failed.order), failed.desc))
             if self._task.to_prepare is not None:
                 await self._before_steps(self._prepare_first)
-            prepared = False
-            for batch in self._task.plan.batches:
+            for number, batch in enumerate(self._task.plan.batches):
                 await self._wait_for_gates(batch)
-                if not prepared:
+                if number == 0:
                     await self._begin_work()
-                    prepared = True
                 await self._upgrade(batch)
             return await self._end.succeed()
         except Stop as stop:
@@ -164,10 +154,9 @@ class Executor:
         """Wait until the batch may begin. A batch that has begun never waits here."""
         if not self._run.resume_state.untouched(batch) or not self._procedure.waits_for_gates:
             return
-        context, node = self._context, batch[0]
-        interval_s = context.settings.gate_interval_s
+        node = batch[0]
         try:
-            await NextNode(self._task, context.journal, context.engine, context.clock, interval_s).allowed(node.name)
+            await NextNode(self._context, self._task).allowed(node.name)
         except StepFailedError as error:
             if await self._is_unreachable(error):
                 raise
@@ -310,7 +299,7 @@ class Executor:
             except EngineError as silence:
                 error = silence
         away = isinstance(error, HostUnreachableError)
-        if self._try_later is None or not (away or (isinstance(error, EngineError) and error.status is None)):
+        if not (away or (isinstance(error, EngineError) and error.status is None)):
             return False
         stopped = away and any(
             self._run.rows[name, SubStep.NODE_SHUTDOWN].status in {StepStatus.RUNNING, StepStatus.SUCCESS}

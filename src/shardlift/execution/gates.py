@@ -7,9 +7,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from shardlift.engine.protocol import Engine
 from shardlift.errors import EngineError
-from shardlift.execution.context import READING_REST, AbortedError, StepFailedError, SuspendedError
+from shardlift.execution.context import READING_REST, AbortedError, ClusterContext, StepFailedError, SuspendedError
 from shardlift.model import (
     Finding,
     Gates,
@@ -24,8 +23,6 @@ from shardlift.model import (
     paused,
 )
 from shardlift.planning.gates import gate_findings, gates_unknown
-from shardlift.store.journal import Journal
-from shardlift.system.clock import Clock
 from shardlift.text.readable import counted
 
 _PAUSE_LAST_S = 60.0
@@ -38,11 +35,8 @@ class NextNode:
     People may change the policy at any time, so every check reads it again.
     """
 
+    context: ClusterContext
     task: Task
-    journal: Journal
-    engine: Engine
-    clock: Clock
-    interval_s: float
     reported: Wait | None = None
 
     async def allowed(self, node: str) -> None:
@@ -53,30 +47,29 @@ class NextNode:
         gates = (await self._policy()).gates
         if gates is None or not gates.limits:
             return
-        began_s = self.clock.elapsed_s()
+        began_s = self.context.clock.elapsed_s()
         before, pause_s = await self._read()
         while True:  # the gates have a time limit
-            await self.clock.sleep(pause_s)
+            await self.context.clock.sleep(pause_s)
             gates = (await self._policy()).gates
             if gates is None or not gates.limits:
-                await self._report(None)
-                return
+                break
             now, pause_s = await self._read()
             findings = _closed(gates, before, now)
             if not findings:
-                await self._report(None)
-                return
-            await self._wait_or_stop(node, gates, findings, self.clock.elapsed_s() - began_s)
+                break
+            await self._wait_or_stop(node, gates, findings, self.context.clock.elapsed_s() - began_s)
             before = now
+        await self._report(None)
 
     async def _policy(self) -> Policy:
-        self.journal.lease.check()
-        control = await self.journal.control(self.task.id)
+        self.context.journal.lease.check()
+        control = await self.context.journal.control(self.task.id)
         if control.aborting:
             raise AbortedError("an operator aborted the task")
         if control.paused:
             raise SuspendedError(paused(self.task.id))
-        windows, now = control.policy.windows, self.clock.now()
+        windows, now = control.policy.windows, self.context.clock.now()
         if not open_at(windows, now):
             opens = next_opening(windows, now)
             named = " or ".join(str(window) for window in windows)
@@ -86,13 +79,13 @@ class NextNode:
 
     async def _read(self) -> tuple[Observation | EngineError, float]:
         """Return an observation, or why there is none, and the seconds until the next one."""
-        begun_s = self.clock.elapsed_s()
+        begun_s = self.context.clock.elapsed_s()
         try:
-            seen: Observation | EngineError = await self.engine.observe()
+            seen: Observation | EngineError = await self.context.engine.observe()
         except EngineError as error:
             seen = error
-        took_s = self.clock.elapsed_s() - begun_s
-        return seen, min(max(self.interval_s, READING_REST * took_s), _PAUSE_LAST_S)
+        took_s = self.context.clock.elapsed_s() - begun_s
+        return seen, min(max(self.context.settings.gate_interval_s, READING_REST * took_s), _PAUSE_LAST_S)
 
     async def _wait_or_stop(self, node: str, gates: Gates, findings: tuple[Finding, ...], waited_s: float) -> None:
         seen = "; ".join(f"{one.rule}: {one.subject}: {one.evidence}" for one in findings)
@@ -113,13 +106,12 @@ class NextNode:
     async def _report(self, waits: Wait | None) -> None:
         if waits != self.reported:
             self.reported = waits
-            await self.journal.waiting(self.task.id, waits)
+            await self.context.journal.waiting(self.task.id, waits)
 
 
 def _closed(gates: Gates, before: Observation | EngineError, now: Observation | EngineError) -> tuple[Finding, ...]:
-    for reading in (now, before):
-        if isinstance(reading, EngineError):
-            return gates_unknown(gates, reading.message)
-    assert isinstance(before, Observation), "checked above"
-    assert isinstance(now, Observation), "checked above"
+    if isinstance(now, EngineError):
+        return gates_unknown(gates, now.message)
+    if isinstance(before, EngineError):
+        return gates_unknown(gates, before.message)
     return gate_findings(before, now, gates)

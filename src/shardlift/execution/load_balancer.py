@@ -84,8 +84,11 @@ class ClusterLoadBalancer:
             return ()
         if self.unreadable is not None:
             return (f"nodes are out of the load balancer, and the traffic hook cannot be used: {self.unreadable}",)
-        if self.client is None:
-            return await self._forget(changes)
+        if self.client is None:  # someone removed the hook in the meantime, and got a list of the nodes that were out
+            for change in changes:
+                self.journal.lease.check()
+                await self.journal.change_restored(change.id, "the cluster no longer has a traffic hook")
+            return ()
         notes, members = [], {member.name for member in await self.engine.nodes()}
         for name in dict.fromkeys(change.ours for change in changes):
             node = next((one for one in self.cluster.nodes if one.name == name), None)
@@ -100,13 +103,6 @@ class ClusterLoadBalancer:
 
     async def sessions(self, node: Node) -> int | None:
         return await self._require_client().sessions(node)
-
-    async def _forget(self, changes: tuple[SettingChange, ...]) -> tuple[str, ...]:
-        """Someone removed the hook in the meantime. That person got a list of the nodes that were out."""
-        for change in changes:
-            self.journal.lease.check()
-            await self.journal.change_restored(change.id, "the cluster no longer has a traffic hook")
-        return ()
 
     async def _retry(self, act: Callable[[], Awaitable[T]]) -> T:
         """Try a few times: a load balancer that reloads its configuration is back within a second."""

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 
-from shardlift.errors import EngineError
+from shardlift.errors import DriverError, EngineError
 from shardlift.execution.cluster_settings import end_zones, restore_cluster, zones_left_empty
 from shardlift.execution.context import (
     SuspendedError,
@@ -116,7 +116,21 @@ class TaskEnd:
     async def end_spares(self) -> tuple[str, ...]:
         """Evacuate and remove all spare nodes. Return a line for each that has to stay, with the reason."""
         ctx = self._procedure.create_context(self._task.plan.nodes[0], SubStep.DATA_MIGRATION)
-        return await end_spares(ctx, self._run.retry, self._run.hold, self.last.report_spare)
+        if not await ctx.undo_log.spares():
+            return ()
+
+        async def work() -> tuple[str, ...]:
+            await self._run.hold()
+            await ctx.hosts.prepare(ctx.image)
+            return await end_spares(ctx)
+
+        await self.last.report_spare("the spare node to be evacuated, so that Shardlift can remove it")
+        try:
+            notes = await self._run.retry(work)
+        except (EngineError, DriverError) as error:
+            notes = (f"a spare node remains, because Shardlift could not remove it yet: {error.message}",)
+        await self.last.report_spare(None)
+        return notes
 
     async def _restore(self, *, timeout_s: float) -> tuple[str, ...]:
         """Restore cluster settings and the load balancer. What fails stays in the undo log; the runner tries again."""
@@ -124,7 +138,6 @@ class TaskEnd:
         restore = partial(
             restore_cluster, self._run.undo_log, context.engine, context.clock, timeout_s, self.last.report
         )
-        notes: tuple[str, ...] = ()
         try:
             notes = await self._run.retry(partial(restore, balancing=self._task.plan.balancing))
         except EngineError as error:

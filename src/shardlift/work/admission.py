@@ -12,8 +12,8 @@ from __future__ import annotations
 
 import asyncio
 import uuid
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
-from contextlib import asynccontextmanager, nullcontext, suppress
+from collections.abc import Awaitable, Callable, Iterable
+from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from dataclasses import dataclass, replace
 
 from shardlift.access.rights import Right, guarded, needs
@@ -158,12 +158,10 @@ class Admission:
             raise
         return task
 
-    @asynccontextmanager
-    async def _alone_on_hosts(self, cluster: Cluster, lease: Lease | None) -> AsyncIterator[Lease | None]:
+    def _alone_on_hosts(self, cluster: Cluster, lease: Lease | None) -> AbstractAsyncContextManager[Lease | None]:
         """Let no other request prepare hosts over SSH at the same time: it would remove what this one has brought."""
         takes = lease is None and self.backend.hosts(cluster).inspects
-        async with self.leases.held(cluster.id) if takes else nullcontext(lease) as held:
-            yield held
+        return self.leases.held(cluster.id) if takes else nullcontext(lease)
 
     async def _tidy_hosts(self, cluster: Cluster, lease: Lease | None) -> None:
         """Remove the image from hosts over SSH, unless a task has begun that needs it, or the lease is in doubt."""

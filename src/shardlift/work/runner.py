@@ -6,6 +6,7 @@ import asyncio
 import random
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import KW_ONLY, dataclass
 from functools import partial
 
 import structlog
@@ -53,6 +54,7 @@ class _LeftOutError(ShardliftError):
     code = "left_out"
 
 
+@dataclass(eq=False, repr=False)
 class Runner:
     """Works on up to `clusters_max` clusters at once, each under its own cluster lease.
 
@@ -60,35 +62,25 @@ class Runner:
     `jobs`: those that it advances; None for none.
     """
 
-    def __init__(
-        self,
-        store: Store,
-        leases: Leases,
-        *,
-        backend: Backend,
-        settings: Settings,
-        clock: Clock,
-        observer: Callable[[Event], None] = lambda _event: None,
-        rest_s: float = _REST_S,
-        mine: Callable[[str], bool] = lambda _cluster_id: True,
-        jobs: Jobs | None = None,
-    ) -> None:
-        self._store = store
-        self._leases = leases
-        self._backend = backend
-        self._settings = settings
-        self._clock = clock
-        self._observer = observer
-        self._rest_s = rest_s
-        self._mine = mine
-        self._jobs = jobs
+    store: Store
+    leases: Leases
+    _: KW_ONLY
+    backend: Backend
+    settings: Settings
+    clock: Clock
+    observer: Callable[[Event], None] = lambda _event: None
+    rest_s: float = _REST_S
+    mine: Callable[[str], bool] = lambda _cluster_id: True
+    jobs: Jobs | None = None
+
+    def __post_init__(self) -> None:
         self._drives: dict[str, asyncio.Task[None]] = {}
         self._not_before_s: dict[str, float] = {}
         self._back_off_s: dict[str, float] = {}
         self._left_out: dict[str, str] = {}
         self._only_leftovers: set[str] = set()
-        self._unreachable = UnreachableClusters(clock)
-        self._hooks = HookStore(store.database, Encryption(settings.master_key_path))
+        self._unreachable = UnreachableClusters(self.clock)
+        self._hooks = HookStore(self.store.database, Encryption(self.settings.master_key_path))
 
     async def run(self) -> None:
         """Run until cancelled. Then the work on each cluster stops at its next await and returns the cluster lease."""
@@ -97,15 +89,15 @@ class Runner:
             while True:  # each round waits for a change in the database, or for the time to look again
                 try:
                     next_end_s = await self._claim_work()
-                    free_in_s = max(next_end_s - self._clock.elapsed_s(), _REST_MIN_S)
+                    free_in_s = max(next_end_s - self.clock.elapsed_s(), _REST_MIN_S)
                     # Every sub-step of every cluster changes the database. One look covers many changes.
-                    await self._clock.sleep(min(self._rest_s, free_in_s))
+                    await self.clock.sleep(min(self.rest_s, free_in_s))
                     pause_s = _LOOK_S * random.uniform(0.75, 1.25)  # noqa: S311  (jitter, no secret)
-                    free_in_s = max(next_end_s - self._clock.elapsed_s(), 0)
-                    mark = await self._store.database.wait_change(mark, min(pause_s, free_in_s))
+                    free_in_s = max(next_end_s - self.clock.elapsed_s(), 0)
+                    mark = await self.store.database.wait_change(mark, min(pause_s, free_in_s))
                 except ShardliftError as error:
                     _log.warning("the database did not respond", error=error.message)
-                    await self._clock.sleep(_LOOK_S)
+                    await self.clock.sleep(_LOOK_S)
         finally:
             for drive in self._drives.values():
                 drive.cancel()
@@ -114,17 +106,17 @@ class Runner:
     async def _claim_work(self) -> float:
         """Lease clusters that have work, and begin it. Returns the `next_end_s` of the other leases."""
         self._drives = {cluster: drive for cluster, drive in self._drives.items() if not drive.done()}
-        work = await self._leases.work(None if self._jobs is None else self._jobs.kinds)
+        work = await self.leases.work(None if self.jobs is None else self.jobs.kinds)
         for one in self._only_leftovers.intersection(work.interrupted):  # a rollback or a retry ends that trouble
             self._not_before_s.pop(one, None)
         interrupted = [one for one in work.interrupted if self._may_begin(one)]
         others = [one for one in work.others if self._may_begin(one)]
-        if self._store.database.shared:  # other processes look at the same moment, and get some too
+        if self.store.database.shared:  # other processes look at the same moment, and get some too
             random.shuffle(interrupted)
             chosen = random.sample(range(len(others)), -(-len(others) // 2))
             others = [others[at] for at in sorted(chosen)]
         # Half-upgraded nodes do not wait for a free place.
-        room = max(self._settings.clusters_max - len(self._drives) - len(interrupted), 0)
+        room = max(self.settings.clusters_max - len(self._drives) - len(interrupted), 0)
         await self._begin([*interrupted, *others[:room]], work.with_job)
         return work.next_end_s
 
@@ -133,15 +125,15 @@ class Runner:
         leased = asyncio.Event()
         try:
             for first in range(0, len(cluster_ids), _LEASED_AT_ONCE):
-                for lease in await self._leases.claim_all(cluster_ids[first : first + _LEASED_AT_ONCE]):
-                    drive = self._drive(lease, leased, self._jobs if lease.cluster_id in with_job else None)
+                for lease in await self.leases.claim_all(cluster_ids[first : first + _LEASED_AT_ONCE]):
+                    drive = self._drive(lease, leased, self.jobs if lease.cluster_id in with_job else None)
                     self._drives[lease.cluster_id] = asyncio.create_task(drive, name=f"drive {lease.cluster_id}")
         finally:
             leased.set()
 
     def _may_begin(self, cluster_id: str) -> bool:
-        waits = self._clock.elapsed_s() < self._not_before_s.get(cluster_id, 0)
-        return cluster_id not in self._drives and not waits and self._mine(cluster_id)
+        waits = self.clock.elapsed_s() < self._not_before_s.get(cluster_id, 0)
+        return cluster_id not in self._drives and not waits and self.mine(cluster_id)
 
     async def finish(self) -> None:
         """Wait until the work that can be done now is done, such as restoring what ended tasks have changed."""
@@ -156,7 +148,7 @@ class Runner:
             self._back_off_s.pop(cluster_id, None)
             self._left_out.pop(cluster_id, None)
         except _LeftOutError as error:
-            self._not_before_s[cluster_id] = self._clock.elapsed_s() + _LEFT_OUT_REST_S
+            self._not_before_s[cluster_id] = self.clock.elapsed_s() + _LEFT_OUT_REST_S
             if self._left_out.get(cluster_id) != error.message:
                 self._left_out[cluster_id] = error.message
                 _log.warning(
@@ -175,19 +167,19 @@ class Runner:
         """Work under the lease. If only a late renewal has stopped the work, take the lease again, and go on."""
         while lease is not None:
             try:
-                async with self._leases.kept(lease, self._settings.cluster_lease_renew_s):
+                async with self.leases.kept(lease, self.settings.cluster_lease_renew_s):
                     await begin.wait()
                     await (self._work(lease) if jobs is None else self._work_with_jobs(lease, jobs))
             except LateRenewalError as error:
                 _log.warning("restarting work on the cluster", cluster=lease.cluster_id, error=error.message)
-                lease = await self._leases.claim(lease.cluster_id)
+                lease = await self.leases.claim(lease.cluster_id)
             else:
                 return
 
     def _back_off(self, cluster_id: str) -> None:
         """Leave the cluster alone for a while. The journal says where to continue."""
         pause_s = min(self._back_off_s.get(cluster_id, _BACK_OFF_FIRST_S), _BACK_OFF_LAST_S)
-        self._not_before_s[cluster_id] = self._clock.elapsed_s() + pause_s
+        self._not_before_s[cluster_id] = self.clock.elapsed_s() + pause_s
         self._back_off_s[cluster_id] = pause_s * 2
 
     async def _work_with_jobs(self, lease: Lease, jobs: Jobs) -> None:
@@ -197,7 +189,7 @@ class Runner:
         """
         await jobs.advance_due(lease, JobKind.REINDEX)
         try:
-            if not await self._store.running_tasks(lease.cluster_id):  # the next round finds out whose turn it is
+            if not await self.store.running_tasks(lease.cluster_id):  # the next round finds out whose turn it is
                 await self._work(lease)
         except (_LeftOutError, EngineError, DriverError):
             await jobs.advance_due(lease, JobKind.UPGRADE)  # it ends, or its rules say what is in the way
@@ -209,7 +201,7 @@ class Runner:
         """Run the cluster's unfinished tasks, and revert the changes that ended ones have left."""
         while True:  # each node moves once, and each task turns round once
             with suppress(NewExecutorNeededError):
-                if await self._work_at(await self._store.cluster(lease.cluster_id), lease):
+                if await self._work_at(await self.store.cluster(lease.cluster_id), lease):
                     return
 
     async def _work_at(self, cluster: Cluster, lease: Lease) -> bool:
@@ -218,10 +210,10 @@ class Runner:
         Return False if a task has handed the cluster, with all its changes, to the one that undoes it.
         """
         self._only_leftovers.discard(cluster.id)
-        journal = Journal(self._store.database, lease)
-        engine = self._backend.engine(cluster)
+        journal = Journal(self.store.database, lease)
+        engine = self.backend.engine(cluster)
         try:
-            for task in await self._store.running_tasks(cluster.id):
+            for task in await self.store.running_tasks(cluster.id):
                 if task.plan.undoes is None:
                     await UndoLog(journal, engine, task.id).restore_others()
                 context = await self._context(cluster, journal, engine, task)
@@ -238,7 +230,7 @@ class Runner:
             left = await self._end_spares(cluster, journal, engine)
             await UndoLog(journal, engine, "").restore()
             left = *left, *await (await self._load_balancer(cluster, journal, engine, "")).restore()
-            kept = await free_kept_files(WayBackJournal.of(journal), self._backend.hosts(cluster), cluster)
+            kept = await free_kept_files(WayBackJournal.of(journal), self.backend.hosts(cluster), cluster)
             await self._tidy_hosts(cluster, journal, engine)
             if left:
                 raise _LeftOutError("; ".join(left))
@@ -251,14 +243,20 @@ class Runner:
         return True
 
     async def _is_undone(self, task: Task) -> bool:
-        return any(one.plan.undoes == task.id for one in await self._store.running_tasks(task.cluster_id))
+        return any(one.plan.undoes == task.id for one in await self.store.running_tasks(task.cluster_id))
 
     async def _execute(self, context: ClusterContext, task: Task) -> TaskStatus:
         def try_later(*, stopped: bool) -> bool:
-            return (stopped or self._store.database.shared) and self._unreachable.try_later(task, stopped=stopped)
+            return (stopped or self.store.database.shared) and self._unreachable.try_later(task, stopped=stopped)
+
+        def observe(event: Event) -> None:
+            if event.what == "journaled":
+                self._unreachable.heard(task.id)
+            self.backend.on_step_event(context.cluster, event.what, event.node, event.order)
+            self.observer(event)
 
         try:
-            return await Executor(context, task, self._observer_of(context.cluster, task), try_later).run()
+            return await Executor(context, task, observe, try_later).run()
         except (EngineError, DriverError, StepFailedError) as error:
             reason = f"a response from the cluster and its hosts: {error.message}"
             await context.journal.waiting(task.id, Wait(WaitKind.OTHER, reason))
@@ -268,13 +266,13 @@ class Runner:
         return ClusterContext(
             journal=journal,
             cluster=cluster,
-            image=self._backend.target(cluster, task.image_id),
+            image=self.backend.target(cluster, task.image_id),
             engine=engine,
-            hosts=self._backend.hosts(cluster),
+            hosts=self.backend.hosts(cluster),
             load_balancer=await self._load_balancer(cluster, journal, engine, task.id),
-            settings=self._settings,
-            clock=self._backend.clock(cluster, self._clock),
-            relocated=partial(self._backend.relocated, cluster),
+            settings=self.settings,
+            clock=self.backend.clock(cluster, self.clock),
+            relocated=partial(self.backend.relocated, cluster),
         )
 
     async def _end_spares(self, cluster: Cluster, journal: Journal, engine: Engine) -> tuple[str, ...]:
@@ -283,7 +281,7 @@ class Runner:
         Return a line for each that has to stay for now.
         """
         for change in await UndoLog(journal, engine, "").spares():
-            task = await self._store.task(change.task_id)
+            task = await self.store.task(change.task_id)
             if task.may_go_on:
                 continue
             run = TaskRun(await self._context(cluster, journal, engine, task), task)
@@ -295,13 +293,13 @@ class Runner:
         """Remove what ended tasks have left on the hosts. What the newest task left stays while it can be retried."""
         changes = await UndoLog(journal, engine, "").on_hosts()
         for task_id in dict.fromkeys(change.task_id for change in changes):
-            task = await self._store.task(task_id)
+            task = await self.store.task(task_id)
             if task_id == changes[0].task_id and task.may_go_on:
                 continue
             if task.kind is TaskKind.REJECTING and task.plan.undoes:  # it has taken over the files of its upgrade
-                await self._backend.hosts(cluster).tidy(key=task.plan.undoes)
+                await self.backend.hosts(cluster).tidy(key=task.plan.undoes)
             mine = [change for change in changes if change.task_id == task_id]
-            await self._backend.hosts(cluster).tidy(key=task_id, hosts=[change.key for change in mine if change.key])
+            await self.backend.hosts(cluster).tidy(key=task_id, hosts=[change.key for change in mine if change.key])
             for change in mine:
                 await journal.change_restored(change.id, "")
 
@@ -312,7 +310,7 @@ class Runner:
         if cluster.traffic_hook is not None:
             try:
                 hook = await self._hooks.read(cluster.id)
-                client = None if hook is None else self._backend.load_balancer(cluster, hook, self._settings)
+                client = None if hook is None else self.backend.load_balancer(cluster, hook, self.settings)
             except (EncryptionError, UsageError) as error:
                 # The runner goes on. The task fails where it needs the hook, and says why.
                 unreadable = error.message
@@ -322,16 +320,7 @@ class Runner:
             client=client,
             journal=journal,
             engine=engine,
-            clock=self._backend.clock(cluster, self._clock),
+            clock=self.backend.clock(cluster, self.clock),
             task_id=task_id,
             unreadable=unreadable,
         )
-
-    def _observer_of(self, cluster: Cluster, task: Task) -> Callable[[Event], None]:
-        def observe(event: Event) -> None:
-            if event.what == "journaled":
-                self._unreachable.heard(task.id)
-            self._backend.on_step_event(cluster, event.what, event.node, event.order)
-            self._observer(event)
-
-        return observe

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Mapping
 
 from shardlift.engine.state_recovery import GATEWAY_REMEDY, NOT_RECOVERED
 from shardlift.errors import EngineError
-from shardlift.execution.context import Outcome, StepContext, StepFailedError, Steps
+from shardlift.execution.context import Outcome, StepContext, StepFailedError
 from shardlift.execution.downtime.state import UNREPAIRED, Downtime
 from shardlift.execution.nodes.ended_process import engine_ended
 from shardlift.execution.nodes.joining import JOIN_PAUSE_S
@@ -15,30 +15,22 @@ from shardlift.execution.nodes.missing_member import lost_its_data, require_not_
 from shardlift.execution.steps.cluster_rejoin import require_as_planned, return_clients
 from shardlift.execution.steps.node_start import node_start
 from shardlift.hosts.at_once import on_each
-from shardlift.model import ALLOCATION_ENABLE, Health, NodeSeen, SubStep
+from shardlift.model import ALLOCATION_ENABLE, Health, NodeSeen
 from shardlift.text.readable import some
 
 _LONG_POLL_S = 2.0
 _GATEWAY_DELAY_S = 300.0  # the default of gateway.recover_after_time
 
 
-async def _nothing_more(_ctx: StepContext) -> tuple[str, ...]:
-    return ()
-
-
 class Rejoin:
     """Sub-steps 10 and 11. `repair`: what the cluster needs once its primaries are back. It returns what is left."""
 
     def __init__(
-        self, downtime: Downtime, repair: Callable[[StepContext], Awaitable[tuple[str, ...]]] = _nothing_more
+        self, downtime: Downtime, repair: Callable[[StepContext], Awaitable[tuple[str, ...]]] | None = None
     ) -> None:
         self._downtime = downtime
         self._repair = repair
         self._started: set[str] = set()
-
-    @property
-    def steps(self) -> Steps:
-        return {SubStep.NODE_START: self.start, SubStep.CLUSTER_REJOIN: self.rejoin}
 
     async def start(self, ctx: StepContext) -> Outcome:
         outcome = await node_start(ctx)
@@ -63,7 +55,7 @@ class Rejoin:
         notes = await ctx.undo_log.restore(key=ALLOCATION_ENABLE)
         status = await _primaries_started(ctx, emptied)
         hook_answer = await return_clients(ctx)
-        unrepaired = await self._repair(ctx) if ctx.node.name == self._downtime.task.total[-1] else ()
+        unrepaired = await self._repair(ctx) if self._repair and ctx.node.name == self._downtime.task.total[-1] else ()
         notes += unrepaired
         clients = f" It is receiving client traffic again: {hook_answer}." if hook_answer else ""
         noted = f" Note: {'; '.join(notes)}." if notes else ""

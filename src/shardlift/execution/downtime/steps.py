@@ -27,7 +27,6 @@ class DowntimeSteps:
 
     def __init__(self, downtime: Downtime) -> None:
         self._downtime = downtime
-        self._first = downtime.task.total[0]
         self._turn = asyncio.Lock()
         self._checked = self._may_stop = False
         self._refusal: ShardliftError | None = None
@@ -39,6 +38,7 @@ class DowntimeSteps:
         removal: Step = traffic_removal  # also within a downtime: after a failure, clients return to the nodes that run
         if self._downtime.task.policy.operated:
             removal = self._in_service(SubStep.TRAFFIC_REMOVAL, removal)
+        rejoin = Rejoin(self._downtime)
         return {
             SubStep.DATA_MIGRATION: self._keep_release,
             SubStep.SAFETY_CHECK: self._in_service(SubStep.SAFETY_CHECK, self._safety_check),
@@ -46,7 +46,8 @@ class DowntimeSteps:
             SubStep.TRAFFIC_REMOVAL: removal,
             SubStep.ALLOCATION_HOLD: self._in_service(SubStep.ALLOCATION_HOLD, self._allocation_hold),
             SubStep.NODE_SHUTDOWN: self._shutdown,
-            **Rejoin(self._downtime).steps,
+            SubStep.NODE_START: rejoin.start,
+            SubStep.CLUSTER_REJOIN: rejoin.rejoin,
         }
 
     def _in_service(self, step: SubStep, work: Step) -> Step:
@@ -91,7 +92,7 @@ class DowntimeSteps:
         return outcome
 
     async def _allocation_hold(self, ctx: StepContext) -> Outcome:
-        if ctx.node.name != self._first:
+        if ctx.node.name != self._downtime.task.total[0]:
             return Outcome("Replicas are held until all nodes rejoin.")
         return await allocation_hold(ctx)
 

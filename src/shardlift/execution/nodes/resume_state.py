@@ -11,24 +11,23 @@ A half-upgraded node that is down, or not in the cluster, has nothing to protect
 
 from __future__ import annotations
 
-from collections.abc import Mapping, MutableMapping
+from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 
 import structlog
 
 from shardlift.engine.protocol import Engine
 from shardlift.execution.context import Outcome
+from shardlift.execution.last_step import Rows
 from shardlift.execution.nodes.missing_plugins import missing_plugins
 from shardlift.execution.undo_log import UndoLog
 from shardlift.hosts.protocol import Driver, Hosts, Provisioner
-from shardlift.model import ALLOCATION_ENABLE, Cluster, Image, NodePlan, NodeSeen, StepRow, StepStatus, SubStep
+from shardlift.model import ALLOCATION_ENABLE, Cluster, Image, NodePlan, NodeSeen, StepStatus, SubStep
 from shardlift.store.journal import Journal
 
 _log = structlog.get_logger(__name__)
 # The safety check records these for the node that stops. The rejoin recognizes the new process by them.
 _IDENTITY = ("ephemeral_id", "node_id", "version")
-
-Rows = MutableMapping[tuple[str, int], StepRow]
 
 
 def identity_in(evidence: Mapping[str, object]) -> dict[str, object]:

@@ -11,10 +11,10 @@ only started copy of a shard (invariant 1): its copies move away first, or its d
 from __future__ import annotations
 
 import uuid
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import replace
 
-from shardlift.errors import DriverError, EngineError
+from shardlift.errors import EngineError
 from shardlift.execution.context import StepContext, StepFailedError
 from shardlift.execution.nodes.ended_process import engine_ended
 from shardlift.execution.nodes.temporary_master import votes_with, votes_without
@@ -102,42 +102,17 @@ async def spares_left(undo_log: UndoLog) -> tuple[str, ...]:
     )
 
 
-async def end_spares(
-    ctx: StepContext,
-    retry: Callable[[Callable[[], Awaitable[tuple[str, ...]]]], Awaitable[tuple[str, ...]]],
-    hold: Callable[[], Awaitable[None]],
-    report_wait: Callable[[str | None], Awaitable[None]],
-) -> tuple[str, ...]:
-    """Evacuate and remove all spare nodes, outside of any sub-step. Return a line for each that has to stay.
-
-    `retry` repeats work if the cluster does not answer. `hold` sets the cluster settings of the task.
-    """
-    if not await ctx.undo_log.spares():
-        return ()
+async def end_spares(ctx: StepContext) -> tuple[str, ...]:
+    """Evacuate and remove all spare nodes, outside of any sub-step. Return a line for each that has to stay."""
 
     async def report(_progress: Mapping[str, object]) -> None:
         return None
 
-    async def work() -> tuple[str, ...]:
-        await hold()
-        await ctx.hosts.prepare(ctx.image)
-        return await _end_each(replace(ctx, report=report))
-
-    await report_wait("the spare node to be evacuated, so that Shardlift can remove it")
-    try:
-        notes = await retry(work)
-    except (EngineError, DriverError) as error:
-        notes = (f"a spare node remains, because Shardlift could not remove it yet: {error.message}",)
-    await report_wait(None)
-    return notes
-
-
-async def _end_each(ctx: StepContext) -> tuple[str, ...]:
     notes = []
     for change in await ctx.undo_log.spares():
         spare = spare_from(change.ours)
         try:
-            await end_spare(ctx, spare)
+            await end_spare(replace(ctx, report=report), spare)
         except StepFailedError as error:
             why = "its shards cannot be relocated" if holds_data(spare, None) else "the cluster needs its vote"
             notes.append(f"the spare node {spare.name} stays in the cluster, because {why}: {error.message}")

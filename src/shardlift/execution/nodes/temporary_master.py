@@ -7,11 +7,8 @@ node of the committed voting configuration is in the cluster.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
-
 from shardlift.errors import EngineError
 from shardlift.execution.context import StepContext, StepFailedError
-from shardlift.model import NodeSeen
 
 _VOTE_S = 60.0
 # If one of three fails, the others still have a majority.
@@ -24,54 +21,38 @@ _REMEDY = (
 
 async def votes_with(ctx: StepContext, extra: str) -> None:
     """Wait until the temporary master has joined and three can vote without the node. Raises StepFailedError."""
-
-    async def short() -> str:
-        members = await ctx.engine.nodes()
-        if not any(member.name == extra and member.master_eligible for member in members):
-            return f"{extra} is not in the cluster as a master-eligible node"
-        return await _short(ctx, members, staying=_voters(members) - ctx.away)
-
-    await _until_enough(ctx, short, f"the master {ctx.node.name} cannot be stopped safely now")
+    await _until_enough(ctx, f"the master {ctx.node.name} cannot be stopped safely now", ctx.away, required=extra)
 
 
 async def votes_without(ctx: StepContext, extra: str) -> None:
     """Wait until three can vote without the temporary master. Raises StepFailedError if it is still needed."""
-
-    async def short() -> str:
-        members = await ctx.engine.nodes()
-        return await _short(ctx, members, staying=_voters(members) - {extra})
-
-    await _until_enough(ctx, short, f"the temporary master {extra} cannot be removed yet")
+    await _until_enough(ctx, f"the temporary master {extra} cannot be removed yet", frozenset({extra}), required=None)
 
 
-async def _short(ctx: StepContext, members: tuple[NodeSeen, ...], *, staying: frozenset[str]) -> str:
-    """Return why fewer than three of these nodes can vote, or ""."""
-    if len(staying) < _VOTERS_MIN:
-        return f"only {len(staying)} other master-eligible nodes are up, and {_VOTERS_MIN} are required"
-    dead = await _dead(ctx, members)
+async def _short(ctx: StepContext, leaving: frozenset[str], required: str | None) -> str:
+    """Return why fewer than three nodes can vote without those that are `leaving`, or "".
+
+    `required`: a node that must be in the cluster as a master-eligible one.
+    """
+    members = await ctx.engine.nodes()
+    voters = {member.name for member in members if member.master_eligible}
+    if required is not None and required not in voters:
+        return f"{required} is not in the cluster as a master-eligible node"
+    if (staying := len(voters - leaving)) < _VOTERS_MIN:
+        return f"only {staying} other master-eligible nodes are up, and {_VOTERS_MIN} are required"
+    voting = await ctx.engine.voting()  # Elasticsearch 6 has none
+    dead = 0 if voting is None else len(voting.config_ids - {member.id for member in members})
     return f"{dead} nodes in the voting configuration are not in the cluster" if dead else ""
 
 
-async def _dead(ctx: StepContext, members: tuple[NodeSeen, ...]) -> int:
-    """Return how many nodes of the committed voting configuration are not in the cluster."""
-    voting = await ctx.engine.voting()
-    if voting is None:
-        return 0  # Elasticsearch 6 has none
-    return len(voting.config_ids - {member.id for member in members})
-
-
-async def _until_enough(ctx: StepContext, short: Callable[[], Awaitable[str]], what: str) -> None:
+async def _until_enough(ctx: StepContext, what: str, leaving: frozenset[str], *, required: str | None) -> None:
     why = ""
     async for _ in ctx.rounds(_VOTE_S):
         try:
-            why = await short()
+            why = await _short(ctx, leaving, required)
         except EngineError as error:
             why = error.message
         if not why:
             return
         await ctx.report({"waiting_for": f"votes: {why}"})
     raise StepFailedError(f"{what}: {why}", evidence={"votes": why}, remedy=_REMEDY)
-
-
-def _voters(members: tuple[NodeSeen, ...]) -> frozenset[str]:
-    return frozenset(member.name for member in members if member.master_eligible)

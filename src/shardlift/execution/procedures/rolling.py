@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from collections import ChainMap
 from collections.abc import Sequence
 from dataclasses import replace
+from typing import ClassVar
 
 import structlog
 
 from shardlift.errors import DriverError, EngineError, ShardliftError
-from shardlift.execution.context import Outcome, Step, StepContext
+from shardlift.execution.context import Outcome, StepContext, Steps
 from shardlift.execution.nodes.way_back import WayBack, go_back
 from shardlift.execution.procedures.procedure import STEPS, Batch, Procedure, Recovery
 from shardlift.execution.rejection.restart import restart_canary
@@ -22,6 +24,8 @@ _log = structlog.get_logger(__name__)
 
 class Rolling(Procedure):
     """Upgrades, restarts or moves one batch at a time."""
+
+    _steps: ClassVar[Steps] = STEPS
 
     async def hold_cluster(self) -> None:
         await self.run.retry(self.run.hold)
@@ -48,10 +52,7 @@ class Rolling(Procedure):
         return skipped or await self._run_with_retries(ctx, step)
 
     async def _run_with_retries(self, ctx: StepContext, step: SubStep) -> Outcome:
-        return await self.run.retry(lambda: self._get_step(step)(ctx))
-
-    def _get_step(self, step: SubStep) -> Step:
-        return STEPS[step]
+        return await self.run.retry(lambda: self._steps[step](ctx))
 
     async def _repeat_checks(self, ctx: StepContext, step: SubStep) -> None:
         """Before a running node stops, repeat the checks of an earlier run, which may be hours old."""
@@ -107,12 +108,10 @@ class Rejection(Rolling):
     """Reverts the canary to its old version. If that fails, the canary restarts on the new one, still excluded."""
 
     installs_image = False
+    _steps: ClassVar[Steps] = ChainMap(REJECTION_STEPS, STEPS)
 
     def create_context(self, plan: NodePlan, step: SubStep) -> StepContext:
         return replace(super().create_context(plan, step), rejects=self.run.task.plan.undoes)
-
-    def _get_step(self, step: SubStep) -> Step:
-        return REJECTION_STEPS.get(step, STEPS[step])
 
     async def recover(self, stop: Stop) -> Recovery:
         return Recovery(await self._recover_node(self.run.task.plan.nodes[0], stop.step))

@@ -7,9 +7,8 @@ failing if the cluster cannot do without the canary: it harms nobody meanwhile, 
 from __future__ import annotations
 
 import math
-from collections.abc import Awaitable, Callable, Mapping
 
-from shardlift.execution.context import READING_REST, Outcome, StepContext, StepFailedError
+from shardlift.execution.context import READING_REST, Outcome, Step, StepContext, StepFailedError
 from shardlift.execution.host_work import host_work
 from shardlift.execution.host_work.by_driver import confirm_data_paths
 from shardlift.execution.nodes.stop_check import why_not_stop
@@ -100,7 +99,7 @@ async def finish(ctx: StepContext) -> Outcome:
     return outcome
 
 
-REJECTION_STEPS: Mapping[SubStep, Callable[[StepContext], Awaitable[Outcome]]] = {
+REJECTION_STEPS: dict[SubStep, Step] = {
     SubStep.DATA_MIGRATION: keep_out,
     SubStep.SAFETY_CHECK: may_return,
     SubStep.CONFIGURATION_BACKUP: old_release,

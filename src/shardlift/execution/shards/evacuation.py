@@ -18,7 +18,13 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 
 from shardlift.execution.context import Outcome, StepContext, StepFailedError
-from shardlift.execution.shards.explicit_moves import last_copies_left, move_all_copies, move_last_copies, stalled
+from shardlift.execution.shards.explicit_moves import (
+    last_copies_left,
+    move_all_copies,
+    move_last_copies,
+    report_relocation,
+    stalled,
+)
 from shardlift.execution.shards.recovery_rate import with_raised_rate
 from shardlift.model import EXCLUDE_ID, EXCLUDE_NAME, CopyState, Explanation, NodeSeen, ShardCopy, SubStep
 from shardlift.planning.advice.blocked_copies import stalled_findings
@@ -87,7 +93,8 @@ async def _move_all(ctx: StepContext) -> Outcome:
         member = await find_member(ctx)
         moving = any(copy.state in (CopyState.RELOCATING, CopyState.INITIALIZING) for copy in left)
         await ctx.adjust_rate(moving)
-        await _report(ctx, left, progress)
+        relocating = sum(copy.state is CopyState.RELOCATING for copy in left)
+        await report_relocation(ctx, len(left), relocating, f"; {progress.why}" if progress.why else "")
         if moving:
             progress.stuck, progress.why, progress.allowed_since_s = frozenset(), "", None
             continue
@@ -178,17 +185,6 @@ def _permanent(reason: Explanation) -> bool:
 def _explained(reason: Explanation) -> str:
     reasons = sorted({f"{d.decider}: {d.explanation}" for d in reason.decisions if d.verdict != "YES"})
     return f"{reason.index}[{reason.shard}] {'primary' if reason.primary else 'replica'}: {'; '.join(reasons) or 'no'}"
-
-
-async def _report(ctx: StepContext, left: list[ShardCopy], progress: _Progress) -> None:
-    moving = sum(copy.state is CopyState.RELOCATING for copy in left)
-    why = f"; {progress.why}" if progress.why else ""
-    await ctx.report(
-        {
-            "shards_left": len(left),
-            "waiting_for": f"{len(left)} shard copies to relocate off the node ({moving} in progress){why}",
-        }
-    )
 
 
 def _names(copies: Iterable[ShardCopy]) -> list[str]:

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 
 from shardlift.execution.context import READING_REST, Outcome, StepContext, StepFailedError
 from shardlift.execution.shards.in_flight_limit import Group, begin_moves
-from shardlift.model import CopyState, Finding, Move, Observation, ShardCopy
+from shardlift.model import CopyState, Finding, Move, ShardCopy
 from shardlift.planning.plan.explicit_moves import departures
 from shardlift.planning.safety import last_copies, shard_names
 from shardlift.text.remedy import advise
@@ -63,7 +63,9 @@ async def move_all_copies(ctx: StepContext, timeout_s: float) -> Mapping[Group, 
         if not waiting and not moving:
             break
         begun = await _begin(ctx, work, waiting, moving)
-        await _report_all(ctx, work, waiting | moving, len(moving) + begun)
+        why = "; the others are waiting for a snapshot to finish" if work.snapshot and not work.planned else ""
+        bytes_left = sum(work.sizes_bytes.get(group, 0) for group in waiting | moving)
+        await report_relocation(ctx, len(waiting | moving), len(moving) + begun, why, bytes_left=bytes_left)
         if not moving and not begun and not work.snapshot and not work.planned:
             break
         # Wait until the in-flight limit has room. If reading the shards takes long, wait longer.
@@ -87,7 +89,9 @@ async def move_last_copies(ctx: StepContext) -> Outcome:
             await ctx.count_recoveries()
             return last_copies_left(ctx, len(work.begun))
         begun = await _begin(ctx, work, alone - moving, moving)
-        await _report_last(ctx, work, alone, len(moving) + begun)
+        why = f"; {work.stuck[0].reason} ({work.stuck[0].evidence})" if work.stuck else ""
+        why += "; primaries are waiting for a snapshot to finish" if work.snapshot else ""
+        await report_relocation(ctx, len(alone), len(moving) + begun, why, what="unreplicated shards")
         if moving or begun:
             moved_s = ctx.clock.elapsed_s()
             await ctx.engine.health(wait_stable=True, timeout_s=_LONG_POLL_S)
@@ -123,7 +127,7 @@ async def _plan(ctx: StepContext, work: _Moves, groups: frozenset[Group]) -> Non
     # An explicit move does not wait for a snapshot of the primary, but makes it fail. So primaries stay while one runs.
     # If nobody knows, they stay only where the allocation filter follows, which does wait.
     stay = work.everything if seen.running_snapshots is None else seen.running_snapshots > 0
-    primaries = _primaries(seen, ctx.node.name) if stay else frozenset()
+    primaries = {copy.group for copy in seen.shards if copy.primary and copy.node == ctx.node.name} if stay else set()
     work.snapshot = seen.running_snapshots is not None and bool(groups & primaries)
     groups -= primaries
     found = departures(
@@ -152,10 +156,6 @@ def stalled(alone: frozenset[Group], stuck: tuple[Finding, ...]) -> StepFailedEr
     )
 
 
-def _primaries(seen: Observation, node: str) -> frozenset[Group]:
-    return frozenset(copy.group for copy in seen.shards if copy.primary and copy.node == node)
-
-
 def _waiting(shards: tuple[ShardCopy, ...], node: str) -> frozenset[Group]:
     """Return the shards that may move now: no copy of them is moving or recovering.
 
@@ -177,27 +177,12 @@ def _moving(shards: tuple[ShardCopy, ...], node: str) -> frozenset[Group]:
     return frozenset(copy.group for copy in shards if copy.node == node and copy.state is CopyState.RELOCATING)
 
 
-async def _report_all(ctx: StepContext, work: _Moves, groups: frozenset[Group], moving: int) -> None:
-    left = len(groups)
-    why = "; the others are waiting for a snapshot to finish" if work.snapshot and not work.planned else ""
-    await ctx.report(
-        {
-            "shards_left": left,
-            "bytes_left": sum(work.sizes_bytes.get(group, 0) for group in groups),
-            "waiting_for": f"{left} shard copies to relocate off the node ({moving} in progress){why}",
-        }
-    )
-
-
-async def _report_last(ctx: StepContext, work: _Moves, alone: frozenset[Group], moving: int) -> None:
-    why = f"; {work.stuck[0].reason} ({work.stuck[0].evidence})" if work.stuck else ""
-    why += "; primaries are waiting for a snapshot to finish" if work.snapshot else ""
-    await ctx.report(
-        {
-            "shards_left": len(alone),
-            "waiting_for": f"{len(alone)} unreplicated shards to relocate off the node ({moving} in progress){why}",
-        }
-    )
+async def report_relocation(
+    ctx: StepContext, left: int, moving: int, why: str, *, what: str = "shard copies", **more: int
+) -> None:
+    """Report how many copies must still leave the node. `why`: text to append. `more`: further progress fields."""
+    waiting_for = f"{left} {what} to relocate off the node ({moving} in progress){why}"
+    await ctx.report({"shards_left": left, **more, "waiting_for": waiting_for})
 
 
 def last_copies_left(ctx: StepContext, moved: int) -> Outcome:

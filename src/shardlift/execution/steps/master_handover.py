@@ -23,7 +23,9 @@ async def master_handover(ctx: StepContext) -> Outcome:
     if elected != ctx.node.name:
         await ctx.undo_log.restore(kind=VOTING)
         return Outcome(f"Not needed: the elected master is {elected}.", {"elected": elected})
-    for name in (*await _other_masters(ctx), ctx.node.name):
+    members = await ctx.engine.nodes() if ctx.also_away else ()
+    other_masters = [member.name for member in members if member.name in ctx.also_away and member.master_eligible]
+    for name in (*other_masters, ctx.node.name):
         if not await ctx.undo_log.exclude_from_voting(name):
             await ctx.undo_log.restore(kind=VOTING)
             return Outcome(
@@ -32,14 +34,6 @@ async def master_handover(ctx: StepContext) -> Outcome:
     elected = await _wait_for_election(ctx)
     await ctx.undo_log.restore(kind=VOTING)
     return Outcome(f"The node was the elected master; {elected} has taken over.", {"elected": elected})
-
-
-async def _other_masters(ctx: StepContext) -> tuple[str, ...]:
-    """Return the master-eligible nodes that stop together with the node."""
-    if not ctx.also_away:
-        return ()
-    members = await ctx.engine.nodes()
-    return tuple(member.name for member in members if member.name in ctx.also_away and member.master_eligible)
 
 
 async def _wait_for_election(ctx: StepContext) -> str:

@@ -15,10 +15,8 @@ async def node_replacement(ctx: StepContext) -> Outcome:
     Checks first: whether the cluster misses data, before the old data path is set aside. May run twice: the host
     records the switch by task, and does not repeat it.
     """
-    if not ctx.replaced:
-        return (
-            await host_work(ctx.policy).script_and_reboot(ctx)
-            if ctx.policy.script or ctx.policy.reboot
-            else ONLY_RESTARTED
-        )
-    return await host_work(ctx.policy).replace(ctx)
+    if ctx.replaced:
+        return await host_work(ctx.policy).replace(ctx)
+    if ctx.policy.script or ctx.policy.reboot:
+        return await host_work(ctx.policy).script_and_reboot(ctx)
+    return ONLY_RESTARTED

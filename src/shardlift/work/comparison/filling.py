@@ -23,13 +23,6 @@ _FILLING_S = 1800.0  # after that, no further index begins
 _PLAIN_INDICES = "/_index_template/shardlift-copies"
 
 
-def may_not_read(engine: str) -> str:
-    return (
-        f"the account cannot read it; `{command('shardlift cluster role {} --compare', engine)}` prints the required "
-        "role"
-    )
-
-
 @dataclass(slots=True)
 class Filling:
     """`backups`: by index. `repositories`: their definitions. `left_out`: why, by index."""
@@ -124,10 +117,10 @@ class Filling:
                     if documents >= SAMPLE_DOCUMENTS or sent_bytes >= SAMPLE_BYTES:
                         break
         except EngineError as error:
-            forbidden = error.status == HTTPStatus.FORBIDDEN
-            return (
-                may_not_read(self.engine) if forbidden else f"the cluster did not return its documents: {error.message}"
-            )
+            if error.status == HTTPStatus.FORBIDDEN:
+                role = command("shardlift cluster role {} --compare", self.engine)
+                return f"the account cannot read it; `{role}` prints the required role"
+            return f"the cluster did not return its documents: {error.message}"
         if refused and refused < documents:
             self.notes.append(f"The sandbox rejected {refused:,} of {documents:,} documents from {index.name}")
         return "the sandbox rejected its stored documents" if refused == documents > 0 else ""
