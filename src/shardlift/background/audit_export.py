@@ -44,14 +44,10 @@ class AuditExport:
 
     def __init__(self, service: Service) -> None:
         self._clock = service.clock
-        self._settings = service.settings
+        self._settings = settings = service.settings
         self._store = AuditExportStore(service.store.database)
         self._failures = Counter[str]()
-        places = {
-            "file": self._settings.audit_file,
-            "syslog": self._settings.audit_syslog,
-            "url": self._settings.audit_url,
-        }
+        places = {"file": settings.audit_file, "syslog": settings.audit_syslog, "url": settings.audit_url}
         self.channels = tuple(name for name, place in places.items() if place)
 
     async def begin(self) -> None:

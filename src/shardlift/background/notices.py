@@ -96,9 +96,8 @@ class Notices:
 
     def __init__(self, service: Service) -> None:
         self._service = service
-        self._settings = service.settings
+        self._settings = settings = service.settings
         self._store = NoticeStore(service.store.database)
-        settings = service.settings
         self._receivers = open_receivers(settings.notify_apprise) if settings.notify_apprise else ()
         places = {
             "url": settings.notify_url,
@@ -163,14 +162,10 @@ class Notices:
         elif row.channel == "apprise":
             await send(self._receivers, row.content)
         elif row.channel == "traces":
-            await self._send_trace(row)
+            with suppress(NotFoundError):  # someone has deleted the cluster
+                await asyncio.to_thread(send_trace, await self._service.task(row.task_id), row.content["cluster"])
         else:
             await asyncio.to_thread(_mail, self._settings, row.content)
-
-    async def _send_trace(self, row: NoticeRow) -> None:
-        with suppress(NotFoundError):  # someone has deleted the cluster
-            task = await self._service.task(row.task_id)
-            await asyncio.to_thread(send_trace, task, row.content["cluster"])
 
     def _again(self, row: NoticeRow) -> datetime | None:
         now = self._service.clock.now()

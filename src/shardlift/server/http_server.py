@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import gc
-from collections.abc import Callable, Coroutine
-from typing import Any, TypeVar
+from collections.abc import Callable
 
-import uvloop
 from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol, RequestResponseCycle
 
 CUT = "shardlift.cut"  # in the scope of a request: a function that ends its connection without an answer
@@ -17,7 +15,6 @@ URL_MAX_BYTES = 2048  # ours are short, and a wrong signature over a long one ta
 _HEADERS_MAX = 100
 _PIPELINE_MAX = 32  # requests that may wait behind another one on the same connection
 _NEW_OBJECTS = 50_000
-T = TypeVar("T")
 
 
 class LimitedHttp(HttpToolsProtocol):
@@ -90,9 +87,3 @@ def freeze_garbage() -> None:
     gc.collect()
     gc.freeze()
     gc.set_threshold(_NEW_OBJECTS, 20, 20)
-
-
-def run(main: Coroutine[Any, Any, T]) -> T:
-    """Run like asyncio.run, but on uvloop."""
-    with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-        return runner.run(main)

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator
 from datetime import datetime
 
 from fastapi import APIRouter, Request
-from prometheus_client import CollectorRegistry, generate_latest
+from prometheus_client import generate_latest
 from prometheus_client.core import GaugeMetricFamily, InfoMetricFamily, Metric
 from prometheus_client.registry import Collector
 from starlette.responses import Response
@@ -15,7 +15,7 @@ from shardlift import __version__
 from shardlift.access.rights import Level, Right, serves
 from shardlift.model import Cluster, StepStatus, Task, TaskStatus, open_at
 from shardlift.planning.estimates.eta import eta
-from shardlift.server.auth.callers import Caller, authenticate, permit_route
+from shardlift.server.auth.callers import authenticate, permit_route
 from shardlift.service.service import Service
 from shardlift.store.journal import held_settings
 from shardlift.summary.phase import Phase, phase_of
@@ -38,18 +38,13 @@ _STATES = {
 @serves(Right.READ)
 async def show_metrics(request: Request) -> Response:
     """Answer a scrape. It needs a token of an access key, and sees the clusters that this key may see."""
-    caller = await _caller(request)
+    kind, _, token = request.headers.get("authorization", "").partition(" ")
+    if kind.lower() != "bearer":  # Prometheus sends its token as `Authorization: Bearer`
+        token = request.headers.get("x-auth-token", "")
+    caller = await authenticate(request, None, token or None)
     permit_route(request)
     text = await metrics_text(caller.service, None if caller.level >= Level.ADMINISTRATOR else caller.scope)
     return Response(text, media_type=_TYPE)
-
-
-async def _caller(request: Request) -> Caller:
-    """Return the caller. Prometheus sends its token as `Authorization: Bearer`."""
-    kind, _, token = request.headers.get("authorization", "").partition(" ")
-    if kind.lower() != "bearer":
-        token = request.headers.get("x-auth-token", "")
-    return await authenticate(request, None, token or None)
 
 
 async def metrics_text(service: Service, project_id: str | None) -> bytes:
@@ -61,9 +56,7 @@ async def metrics_text(service: Service, project_id: str | None) -> bytes:
     tasks = await service.newest_tasks(list(names), brief=True)
     watched = [(names[cluster_id], task) for cluster_id, task in tasks.items()]
     held = await held_settings(service.store.database)
-    registry = CollectorRegistry(auto_describe=False)
-    registry.register(_Families([*_families(watched, now), _held(names, tasks, held), _kept(names, clusters)]))
-    return generate_latest(registry)
+    return generate_latest(_Families([*_families(watched, now), _held(names, tasks, held), _kept(names, clusters)]))
 
 
 class _Families(Collector):

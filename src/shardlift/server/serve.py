@@ -14,6 +14,7 @@ from functools import partial
 from pathlib import Path
 
 import structlog
+import uvloop
 from fastapi import FastAPI
 
 import shardlift.server.real_backend  # noqa: F401  (slow to import, and nobody renews leases meanwhile)
@@ -59,7 +60,7 @@ def run(
     with no_server(settings.home):
         (settings.home / "serve.json").unlink(missing_ok=True)  # of a server that was killed
         try:
-            http_server.run(_serve(settings, work or partial(working, observer=observer), readied, make_app))
+            uvloop.run(_serve(settings, work or partial(working, observer=observer), readied, make_app))
         finally:
             (settings.home / "serve.json").unlink(missing_ok=True)
     return 0
@@ -71,7 +72,6 @@ class _Server(connections.Server):
     def __init__(self, app: FastAPI, listener: socket.socket, settings: Settings, files: tls.TlsFiles | None) -> None:
         super().__init__(app, listener, settings, files=files)
         self._files = files
-        self._host = settings.host
         self.owner_token = str(app.state.owner_token)
 
     @contextmanager
@@ -94,7 +94,7 @@ class _Server(connections.Server):
         assert self._files is not None
         assert self.config.ssl is not None, "uvicorn makes it before it listens"
         try:
-            doubts = tls.reload(self.config.ssl, self._files, self._host, datetime.now(UTC))
+            doubts = tls.reload(self.config.ssl, self._files, self._settings.host, datetime.now(UTC))
         except (UsageError, OSError) as error:
             _log.error("certificate_not_renewed", error=str(error))
             return

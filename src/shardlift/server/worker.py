@@ -7,6 +7,7 @@ import signal
 from collections.abc import Callable
 
 import structlog
+import uvloop
 
 import shardlift.server.real_backend  # noqa: F401  (slow to import, and nobody renews leases meanwhile)
 from shardlift import __version__
@@ -14,7 +15,6 @@ from shardlift.background.loops import working
 from shardlift.config.home import prepare_home
 from shardlift.config.settings import Settings
 from shardlift.errors import UsageError
-from shardlift.server import http_server
 from shardlift.server.backends import open_home_service
 
 _log = structlog.get_logger(__name__)
@@ -28,7 +28,7 @@ def run_worker(settings: Settings, readied: Callable[[], None]) -> int:
             remedy="set it to the same value as for `shardlift serve`; a single server does not need a worker",
         )
     prepare_home(settings.home)
-    http_server.run(_work(settings, readied))
+    uvloop.run(_work(settings, readied))
     return 0
 
 

@@ -55,7 +55,7 @@ class Follower:
 
         await self._watch.until(news, Wanted(task=task_id, token=token), timeout_s)
         if now is None:
-            raise _gone(task_id)
+            raise NotFoundError(f"task {task_id} and its cluster no longer exist", field="task", value=task_id)
         return await self.task_at(task_id, now) if now > revision else None
 
     async def tasks_of(self, cluster_id: str, seen: Tasks | None, timeout_s: float, token: str = "") -> Tasks:
@@ -93,7 +93,3 @@ class Follower:
                 known = tasks, await self._store.cluster(cluster_id)
                 self._clusters.put(cluster_id, known)
             return known[1]
-
-
-def _gone(task_id: str) -> NotFoundError:
-    return NotFoundError(f"task {task_id} and its cluster no longer exist", field="task", value=task_id)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
@@ -176,7 +176,5 @@ def _above_flood_stage(nodes: Sequence[NodeSeen], settings: ClusterSettings) -> 
 
 
 def _lost(copies: tuple[ShardCopy, ...]) -> dict[str, int]:
-    lost: dict[str, int] = {}
-    for index, _ in sorted({copy.group for copy in copies} - {copy.group for copy in copies if copy.serving}):
-        lost[index] = lost.get(index, 0) + 1
-    return lost
+    lost = {copy.group for copy in copies} - {copy.group for copy in copies if copy.serving}
+    return dict(Counter(index for index, _ in sorted(lost)))

@@ -31,7 +31,6 @@ _SCOPE_PARTS = 4  # AK, date, region, service; the old SDK form has the word sdk
 _AK = re.compile(r"[A-Za-z0-9_-]{1,128}")
 _HEADER_NAME = re.compile(r"[!#$%&'*+.^_`|~0-9a-z-]{1,128}")
 _DATE_HEADER, _CONTENT_HEADER = DATE_HEADER.encode(), CONTENT_HEADER.encode()
-_DATE_CHARS = len("20230105T022339Z")
 _DATE = re.compile(r"[0-9]{8}T[0-9]{6}Z")
 _SIGNATURE = re.compile(r"[0-9a-f]{64}")
 _EMPTY_SHA256 = hashlib.sha256(b"").hexdigest().encode()
@@ -152,21 +151,7 @@ def canonical_query(query: bytes) -> bytes:
 
 def canonical_request(request: WireRequest, signed_headers: Sequence[str]) -> bytes:
     """Return the text to hash and sign. Raises SignatureError if a signed header is missing or was sent twice."""
-    return _canonical(request, tuple(signed_headers), _lookup(request))
-
-
-_Lookup = Callable[[bytes], bytes | None]
-
-
-def _lookup(request: WireRequest) -> _Lookup:
-    """Return a function that finds headers by name. It raises SignatureError for a header that was sent twice."""
-    sent = dict(request.headers)
-    if len(sent) == len(request.headers):
-        return sent.get
-    return lambda name: request.header(name.decode())
-
-
-def _canonical(request: WireRequest, signed_headers: tuple[str, ...], look: _Lookup) -> bytes:
+    look = _lookup(request)
     lines = [request.method.upper().encode(), canonical_path(request.path), canonical_query(request.query)]
     for name in signed_headers:
         value = look(name.encode())
@@ -175,6 +160,14 @@ def _canonical(request: WireRequest, signed_headers: tuple[str, ...], look: _Loo
         lines.append(name.encode() + b":" + value.strip())
     lines += [b"", ";".join(signed_headers).encode(), _sha256(request.body)]
     return b"\n".join(lines)
+
+
+def _lookup(request: WireRequest) -> Callable[[bytes], bytes | None]:
+    """Return a function that finds headers by name. It raises SignatureError for a header that was sent twice."""
+    sent = dict(request.headers)
+    if len(sent) == len(request.headers):
+        return sent.get
+    return lambda name: request.header(name.decode())
 
 
 def _sha256(body: bytes) -> bytes:
@@ -194,10 +187,9 @@ def verify(request: WireRequest, claim: Claim, sk: str | Sequence[str], now: dat
 
     A key may have an old and a new secret. We always try both, so the time does not show which one fits.
     """
-    look = _lookup(request)
     date = check_date(request, claim, now)
-    _check_content_header(look(_CONTENT_HEADER), request.body)
-    canonical = _canonical(request, claim.signed_headers, look)
+    _check_content_header(_lookup(request)(_CONTENT_HEADER), request.body)
+    canonical = canonical_request(request, claim.signed_headers)
     sks = (sk,) if isinstance(sk, str) else sk
     fitting = [one for one in sks if hmac.compare_digest(_signature(canonical, claim, one, date), claim.signature)]
     if not fitting:
@@ -233,7 +225,7 @@ def sign(
 
 def _date_of(raw: bytes | None, now: datetime) -> str:
     text = raw.strip().decode("latin-1") if raw is not None else ""
-    at = _time_of(text) if len(text) == _DATE_CHARS else None
+    at = _time_of(text)
     if at is None:
         raise SignatureError("X-Sdk-Date must look like 20230105T022339Z")
     if abs(now - at) > SKEW_ALLOWED:

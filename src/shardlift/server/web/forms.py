@@ -5,10 +5,13 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
+from starlette.responses import HTMLResponse
+
 from shardlift.errors import RefusedError, ShardliftError, UsageError
 from shardlift.model import Finding, Policy
 from shardlift.server.audit import CODE
 from shardlift.server.errors import native_error
+from shardlift.server.web.render import page, shown
 from shardlift.server.web.views.history import LIMITS
 from shardlift.server.web.views.markup import rich
 from shardlift.server.web.visitors import Visitor
@@ -44,6 +47,10 @@ class Form:
             self.errors[name] = words
         else:
             self.problem = words
+
+    def render_page(self, visit: Visitor, template: str, **values: object) -> HTMLResponse:
+        """Return the page of a template that shows this form, with the form's HTTP status."""
+        return page(visit, shown(template, form=self, **values), status=self.status)
 
     def require_name(self, name: str) -> None:
         """Raise UsageError unless the person has typed this name."""

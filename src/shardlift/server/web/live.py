@@ -151,7 +151,7 @@ class Renderings:
         finally:
             channel.pages -= 1
             if not channel.pages:
-                channel.close()
+                channel.work.cancel()
                 self._channels.pop(key, None)
 
 
@@ -197,7 +197,7 @@ class _Channel:
         self.pages = 0
         self.next: asyncio.Future[Rendered | None] = asyncio.get_running_loop().create_future()
         self._render = render
-        self._work = asyncio.create_task(self._run())
+        self.work = asyncio.create_task(self._run())
 
     async def _run(self) -> None:
         took_s = 0.0
@@ -215,6 +215,3 @@ class _Channel:
             took_s = time.monotonic() - begun_s
             newest, self.next = self.next, asyncio.get_running_loop().create_future()
             newest.set_result(now)
-
-    def close(self) -> None:
-        self._work.cancel()

@@ -12,7 +12,6 @@ from markupsafe import Markup
 from starlette.responses import HTMLResponse
 
 from shardlift import __version__
-from shardlift.access.sessions import Role
 from shardlift.server.web.views import nodes
 from shardlift.server.web.views.buttons import button_of
 from shardlift.server.web.views.cluster import with_cause
@@ -65,11 +64,11 @@ def environment() -> Environment:
         finalize=drawn,
         auto_reload=False,
     )
-    made.filters |= {name: getattr(wording, name) for name in ("sentence", "size", "part_of", "span", "ms", "when")}
+    made.filters |= {name: getattr(wording, name) for name in ("sentence", "size", "part_of", "span", "when")}
     made.filters |= {"printable": printable, "rich": rich, "button": button_of, "with_cause": with_cause}
     made.filters["split_at_commands"] = split_at_commands
     made.globals |= {"count": wording.count, "release": wording.release, "nouns": wording.NOUNS, "nodes": nodes}
-    made.globals |= {"some": wording.some, "version": __version__, "Role": Role, "State": State, "Phase": Phase}
+    made.globals |= {"some": wording.some, "version": __version__, "Phase": Phase}
     return made
 
 

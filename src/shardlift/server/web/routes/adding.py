@@ -24,7 +24,6 @@ from shardlift.model.requests import CreateCluster, NodeGroup
 from shardlift.model.values import WrongValueError, addresses
 from shardlift.planning.allocation.limits import zone_attribute
 from shardlift.server.web.forms import Form
-from shardlift.server.web.render import page, shown
 from shardlift.server.web.routes.jobs import Job, follow
 from shardlift.server.web.visitors import Visit, Visitor, done
 from shardlift.service.clusters.adoption import OtherClusterError
@@ -57,14 +56,8 @@ def first_visit(visit: Visitor, form: Form | None = None, **more: Any) -> HTMLRe
     form = form or Form({})
     roles = {engine: json.dumps(role_of(engine, upgrades=True), indent=1) for engine in EngineKind}
     rights = {"is_owner": visit.may(Right.ADOPT), "is_administrator": visit.may(Right.CREATE_CLUSTERS)}
-    part = shown(
-        "add.html",
-        form=form,
-        roles=roles,
-        first=visit.request.scope["path"] == "/",
-        **{"summary": None, **rights, **more},
-    )
-    return page(visit, part, status=form.status)
+    first = visit.request.scope["path"] == "/"
+    return form.render_page(visit, "add.html", roles=roles, first=first, **{"summary": None, **rights, **more})
 
 
 @router.get("/add")
@@ -190,12 +183,10 @@ async def adopt(visit: Visit) -> Response:
             raise UsageError("the name is missing", field="name", remedy="enter a name for the cluster")
         meant = form["replace"] == "yes" and form["known"] == form["name"]
         adopted = await service.adopt(await _project(visit), form["name"], access, replaces=meant)
-    except OtherClusterError as error:
-        error.remedy = f"choose a different name, such as {error.free}"
-        form.values = {**form.values, "known": form["name"], "replace": ""}
-        form.refuse(visit, error, *_FIELDS)
-        return first_visit(visit, form)
     except ShardliftError as error:
+        if isinstance(error, OtherClusterError):
+            error.remedy = f"choose a different name, such as {error.free}"
+            form.values = {**form.values, "known": form["name"], "replace": ""}
         form.refuse(visit, error, *_FIELDS)
         return first_visit(visit, form)
     (visit.request.app.state.drafts.get(visit.csrf) or {}).clear()

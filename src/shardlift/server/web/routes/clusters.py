@@ -21,6 +21,7 @@ from shardlift.server.web.routes.jobs import Job, follow
 from shardlift.server.web.routes.tasks import choices_page, work_values
 from shardlift.server.web.views.buttons import Button
 from shardlift.server.web.views.cluster import node_rows
+from shardlift.server.web.views.overview import get_active_task
 from shardlift.server.web.visitors import Visit, Visitor, done
 from shardlift.service.clusters.repairs import Repairs
 from shardlift.service.operations import Progress
@@ -29,7 +30,6 @@ from shardlift.service.tasks.upgrade_paths import UpgradePaths
 from shardlift.summary import standings, summaries
 from shardlift.summary.facts import last_snapshot
 from shardlift.summary.of_restore import of_restore, restore_notes
-from shardlift.summary.phase import Phase
 from shardlift.summary.wording import NOUNS
 from shardlift.text.readable import some
 from shardlift.watching.monitor import FRESH_S
@@ -51,17 +51,13 @@ async def show_cluster(visit: Visit, name: str) -> Response:
 
     async def render() -> Shown:
         standing = await standings.of_cluster(service, await visit.cluster(name))
-        cluster, task, survey = standing.cluster, standing.task, await standings.survey(service, standing)
+        cluster, survey = standing.cluster, await standings.survey(service, standing)
         values = await work_values(service, standing)
         saved, links = last_snapshot(survey.saved if survey else None, standing.now), []
         summary = await summaries.of_cluster(
             service, standing, saved, may_act=visit.acts, may_rebuild=visit.may(Right.REBUILD_INDICES)
         )
-        if (
-            task is not None
-            and not standing.is_idle
-            and standing.phase not in {Phase.PATH_WAITS, Phase.PATH_BLOCKED, Phase.INCOMPLETE}
-        ):
+        if (task := get_active_task(standing)) is not None:
             # That page has what a person needs to decide.
             links.append(Button(f"Open the {NOUNS[task.kind]}", f"/tasks/{task.id}", main=visit.acts))
             summary, values["choices"] = replace(summary, actions=(), steps=(), log=(), commands=(), error=""), ()
@@ -226,8 +222,9 @@ async def plan_rebuilds(visit: Visit, name: str, image: str = "") -> HTMLRespons
     except ShardliftError as error:
         form.refuse(visit, error, "image")
     may_rebuild = visit.may(Right.REBUILD_INDICES)
-    part = shown("rebuild.html", cluster=cluster, form=form, releases=offered, plan=plan, may_rebuild=may_rebuild)
-    return page(visit, part, status=form.status)
+    return form.render_page(
+        visit, "rebuild.html", cluster=cluster, releases=offered, plan=plan, may_rebuild=may_rebuild
+    )
 
 
 @router.post("/clusters/{name}/rebuild")
@@ -258,8 +255,7 @@ async def ask_to_remove(visit: Visit, name: str) -> HTMLResponse:
 
 async def _removal(visit: Visitor, cluster: Cluster, form: Form) -> HTMLResponse:
     created, project = kind_of(cluster.driver).created, await visit.project_of(cluster)
-    part = shown("remove.html", cluster=cluster, created=created, form=form, project=project)
-    return page(visit, part, status=form.status)
+    return form.render_page(visit, "remove.html", cluster=cluster, created=created, project=project)
 
 
 @router.post("/clusters/{name}/remove")

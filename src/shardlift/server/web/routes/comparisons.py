@@ -13,7 +13,7 @@ from shardlift.model.values import WrongValueError, listed
 from shardlift.model.values.numbers import duration
 from shardlift.server.web.forms import Form
 from shardlift.server.web.live import live_page, live_route
-from shardlift.server.web.render import Shown, download, page, shown
+from shardlift.server.web.render import Shown, download
 from shardlift.server.web.reports import comparison_page, comparison_report
 from shardlift.server.web.visitors import Visit, Visitor, done
 from shardlift.service.tasks.comparisons import CompareRequest, Comparisons
@@ -50,16 +50,15 @@ def _seconds(typed: str) -> float | None:
 
 
 async def _form(visit: Visitor, cluster: Cluster, form: Form) -> HTMLResponse:
-    part = shown(
+    return form.render_page(
+        visit,
         "compare.html",
         cluster=cluster,
         project=await visit.project_of(cluster),
-        form=form,
         releases=[(image, hops) for image, hops in standings.releases_for(visit.service, cluster) if hops == 1],
         earlier=await visit.service.comparisons.latest(cluster, 5),
         now=visit.service.clock.now(),
     )
-    return page(visit, part, status=form.status)
 
 
 @live_route(router, "/clusters/{name}/comparisons/{comparison}")

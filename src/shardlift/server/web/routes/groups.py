@@ -17,7 +17,7 @@ from shardlift.hosts.kinds import kind_of
 from shardlift.model import Cluster, Image
 from shardlift.server.web.forms import Form
 from shardlift.server.web.live import live_page, live_route
-from shardlift.server.web.render import Shown, page, shown
+from shardlift.server.web.render import Shown, shown
 from shardlift.server.web.routes.jobs import Job, follow, job_of
 from shardlift.server.web.routes.upgrades import FIELDS, form_of, request_of
 from shardlift.server.web.views.history import LIMITS
@@ -94,18 +94,16 @@ def _page(visit: Visitor, operation_id: str, form: Form | None) -> HTMLResponse:
     usual = {f"{_TICK}{one.id}": "yes" for one in ready}
     usual |= {f"{_PLACE}{one.id}": str(place) for place, one in enumerate(ready, 1)}
     usual |= {"canary": "yes"} if any(kind_of(one.driver).canary for one in ready) else {}
-    form = form or Form(usual)
-    part = shown(
+    return (form or Form(usual)).render_page(
+        visit,
         "group.html",
         summary=of_group.verdict(result.clusters),
         rows=[(of_group.checked_line(one), one.ready) for one in sorted(result.clusters, key=lambda one: one.ready)],
         ready=len(ready),
         image=result.image,
-        form=form,
         job=operation_id,
         limits=LIMITS,
     )
-    return page(visit, part, status=form.status)
 
 
 async def _has_begun(visit: Visitor, group_id: str) -> bool:

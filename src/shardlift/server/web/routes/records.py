@@ -57,11 +57,10 @@ async def show_releases(visit: Visit) -> HTMLResponse:
 
 async def _releases(visit: Visitor, form: Form, newer: tuple[str, ...] | None = None) -> HTMLResponse:
     images, files = visit.service.backend.images(), visit.service.image_files
-    part = shown(
-        "releases.html", images=images, pulled=await files.pulled(images), extras=await files.extras(images), form=form,
+    return form.render_page(
+        visit, "releases.html", images=images, pulled=await files.pulled(images), extras=await files.extras(images),
         newer=newer, is_owner=visit.may(Right.ADD_IMAGES), is_administrator=visit.may(Right.PULL_IMAGES),
     )  # fmt: skip
-    return page(visit, part, status=form.status)
 
 
 @router.post("/releases")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import uuid
 from contextlib import suppress
+from functools import partial
 from typing import Any
 from urllib.parse import urlencode
 
@@ -34,7 +35,7 @@ from shardlift.summary.phase import Phase
 from shardlift.summary.standing import Standing
 from shardlift.summary.wording import NOUNS, at_time
 from shardlift.text.printed import command
-from shardlift.watching.canary import LOG_LINES, Comparison, compare
+from shardlift.watching.canary import LOG_LINES, compare
 from shardlift.watching.monitor import FRESH_S
 
 router = APIRouter()
@@ -128,10 +129,7 @@ async def _approval(visit: Visitor, standing: Standing) -> dict[str, Any]:
     service, cluster, task = visit.service, standing.cluster, standing.task
     assert task is not None, "it waits"
     node = cluster.node(next(one.name for one in task.plan.nodes if one.canary))
-
-    async def ask(last: Comparison | None) -> Comparison:
-        return await compare(service.backend, cluster, node.name, last)
-
+    ask = partial(compare, service.backend, cluster, node.name)
     found = await service.monitor.kept(("canary", task.id), ask, FRESH_S)
     log = found.logs.get(node.name, ()) if found is not None and visit.acts else ()
     login = "" if kind_of(cluster.driver).created else " --user NAME"
@@ -180,10 +178,8 @@ async def show_choices(visit: Visit, task_id: str) -> HTMLResponse:
 
 def choices_page(visit: Visitor, standing: Standing, form: Form, back: str, only: str = "") -> HTMLResponse:
     offered = [one for one in choices(standing) if only in {"", one.key}]
-    part = shown(
-        "more.html", standing=standing, choices=offered, terminal=in_a_terminal(standing, only), form=form, back=back
-    )
-    return page(visit, part, status=form.status)
+    terminal = in_a_terminal(standing, only)
+    return form.render_page(visit, "more.html", standing=standing, choices=offered, terminal=terminal, back=back)
 
 
 @router.post("/tasks/{task_id}/do/{action}")
@@ -259,7 +255,7 @@ async def show_rules(visit: Visit, task_id: str) -> HTMLResponse:
     values = {name: f"{limit:g}" for name, limit in limits.items()} | {
         "window": "; ".join(map(str, task.policy.windows))
     }
-    return page(visit, shown("rules.html", standing=standing, task=task, form=Form(values), limits=LIMITS))
+    return Form(values).render_page(visit, "rules.html", standing=standing, task=task, limits=LIMITS)
 
 
 @router.post("/tasks/{task_id}/rules")
@@ -272,7 +268,5 @@ async def change_rules(visit: Visit, task_id: str) -> Response:
         await visit.service.set_policy(task.id, PolicyChange(None, {**form.gates, **kept}, form.windows))
     except UsageError as error:
         form.refuse(visit, error, "window", *LIMITS)
-        return page(
-            visit, shown("rules.html", standing=standing, task=task, form=form, limits=LIMITS), status=form.status
-        )
+        return form.render_page(visit, "rules.html", standing=standing, task=task, limits=LIMITS)
     return done(visit, f"/tasks/{task.id}")

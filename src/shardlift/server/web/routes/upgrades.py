@@ -130,18 +130,19 @@ async def _values(visit: Visitor, standing: Standing, form: Form) -> dict[str, A
     }
 
 
+async def _render_check(visit: Visitor, cluster: Cluster, form: Form) -> Shown:
+    standing = await standings.of_cluster(visit.service, cluster)
+    return shown("check.html", **await _values(visit, standing, form), report=False)
+
+
 @router.get("/clusters/{name}/upgrade")
 @serves(Service.check)
 async def plan_upgrade(visit: Visit, name: str) -> Response:
     """Check the upgrade, by default to the newest release, and show its plan. The address has all choices."""
     cluster = await visit.cluster(name)
     form = form_of(cluster, visit.request.query_params)
-
-    async def render() -> Shown:
-        standing = await standings.of_cluster(visit.service, cluster)
-        return shown("check.html", **await _values(visit, standing, form), report=False)
-
-    return await checking_page(visit, cluster, f"Upgrade {cluster.name}", form, render)
+    title = f"Upgrade {cluster.name}"
+    return await checking_page(visit, cluster, title, form, lambda: _render_check(visit, cluster, form))
 
 
 @router.post("/clusters/{name}/upgrade/plan")
@@ -151,8 +152,7 @@ async def update_plan(visit: Visit, name: str) -> Response:
     form = form_of(cluster, visit.form)
     if len(address := _address(cluster, form)) <= URL_MAX_BYTES:
         return RedirectResponse(address, 303)
-    values = await _values(visit, await standings.of_cluster(visit.service, cluster), form)
-    return page(visit, shown("check.html", **values, report=False), status=form.status)
+    return page(visit, await _render_check(visit, cluster, form), status=form.status)
 
 
 def _address(cluster: Cluster, form: Form) -> str:
@@ -211,5 +211,4 @@ async def begin_upgrade(visit: Visit, name: str) -> Response:
         return await start_task(visit, cluster, _address(cluster, form), start)
     except ShardliftError as error:
         form.refuse(visit, error, *FIELDS)
-    values = await _values(visit, await standings.of_cluster(service, await visit.cluster(name)), form)
-    return page(visit, shown("check.html", **values, report=False), status=form.status)
+    return page(visit, await _render_check(visit, await visit.cluster(name), form), status=form.status)

@@ -67,7 +67,8 @@ async def finalize(visit: Visit, task_id: str) -> Response:
 async def _question(visit: Visitor, task: Task, what: str, form: Form) -> HTMLResponse:
     """Raises RefusedError, which says why, if the hosts keep nothing."""
     kept, cluster = await visit.service.way_back.kept_of(task), await visit.service.cluster(task.cluster_id)
-    part = shown(
+    return form.render_page(
+        visit,
         "way_back.html",
         cluster=cluster,
         project=await visit.project_of(cluster),
@@ -77,6 +78,4 @@ async def _question(visit: Visitor, task: Task, what: str, form: Form) -> HTMLRe
         kept=kept,
         old=release_name(kept.release),
         losses=losses(kept, visit.service.clock.now()),
-        form=form,
     )
-    return page(visit, part, status=form.status)

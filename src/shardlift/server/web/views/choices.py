@@ -112,12 +112,10 @@ def _after_abort(standing: Standing, task: Task) -> str:
     first = text("Shardlift finishes {} first.", some(away)) if away and not task.policy.by_hand else ""
     stays = text("{} stays down until it is repaired.", some(down)) if down else ""
     done += len(away) if first else 0
-    if not done and task.kind is TaskKind.REJECTING:
-        return joined(
-            (stays or "The canary keeps its version, and starts receiving shards.", "Shardlift restores all settings.")
-        )
     if not done:
-        return joined((stays or "No nodes are changed.", "Shardlift restores all settings."))
+        rejecting = task.kind is TaskKind.REJECTING
+        kept = "The canary keeps its version, and starts receiving shards." if rejecting else "No nodes are changed."
+        return joined((stays or kept, "Shardlift restores all settings."))
     left, new = len(task.total) - done, standing.target.version if standing.target else "the new version"
     state = (
         f"{count(done, 'node runs', 'nodes run')} {new}"

@@ -153,11 +153,11 @@ def _lane(standing: Standing, task: Task, node: NodePlan, plan: Span | None, *, 
 
 def _curves(standing: Standing, task: Task, lanes: Sequence[Lane], axis: Axis) -> Iterator[Curve]:
     series, until = standing.series, min(standing.now, task.ended_at or standing.now).timestamp()
+    last = max((lane.plan[1] for lane in lanes if lane.plan), default=None)
     if len(lanes) > BARS_MAX and task.begun_at is not None:
         ends = sorted(lane.parts[-1].end for lane in lanes if lane.state == "done" and lane.parts)
         each = len(ends) // 100 + 1
         done = [(task.begun_at.timestamp(), 0), *((end, at) for at, end in enumerate(ends, 1) if at % each == 0)]
-        last = max((lane.plan[1] for lane in lanes if lane.plan), default=None)
         expected = [] if last is None else [(until, len(ends)), (last, len(lanes))]
         yield growth(
             "Nodes done", axis, [*done, (until, len(ends))], expected, now=str(len(ends)), note=f"of {len(lanes)}"
@@ -169,7 +169,6 @@ def _curves(standing: Standing, task: Task, lanes: Sequence[Lane], axis: Axis) -
         and any(node.leaving and node.leaving.size_bytes for node in task.plan.nodes)
     ):
         so_far = [(task.begun_at.timestamp(), 0), *((one.at.timestamp(), one.bytes_moved) for one in series.points)]
-        last = max((lane.plan[1] for lane in lanes if lane.plan), default=None)
         rest = [(until, moved), (last, moved + left)] if last is not None and left else []
         note = text("{} in total", size(moved + left)) if left else ""
         yield growth("Data moved", axis, [*so_far, (until, moved)], rest, now=size(moved), note=note)

@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from shardlift.model import Cluster, Image, TaskKind
+from shardlift.model import Cluster, Image, Task, TaskKind
 from shardlift.summary.brief import brief
 from shardlift.summary.data import State
 from shardlift.summary.of_all import headline, needs_nothing
@@ -132,14 +132,15 @@ def _groups(standings: Sequence[Standing]) -> tuple[Group, ...]:
     return tuple(sorted(groups, key=lambda group: (group.newer is None, -len(group.members), group.release)))
 
 
+def get_active_task(one: Standing) -> Task | None:
+    """Return the task whose page shows the cluster's current work, if there is one."""
+    return None if one.is_idle or one.phase in {Phase.PATH_WAITS, Phase.PATH_BLOCKED, Phase.INCOMPLETE} else one.task
+
+
 def row(one: Standing, *, may_act: bool) -> Row:
-    cluster, task, target = one.cluster, one.task, one.target
+    cluster, task, target = one.cluster, get_active_task(one), one.target
     url, version = f"/clusters/{cluster.id}", release(cluster.engine, cluster.version)
-    if (
-        task is not None
-        and not one.is_idle
-        and one.phase not in {Phase.PATH_WAITS, Phase.PATH_BLOCKED, Phase.INCOMPLETE}
-    ):
+    if task is not None:
         url = f"/tasks/{task.id}"
         if task.kind in {TaskKind.UPGRADING, TaskKind.ROLLING_BACK} and target is not None:
             same = target.engine is cluster.engine
