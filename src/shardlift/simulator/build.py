@@ -53,12 +53,7 @@ def build_world(
         )
         for spec in indices
     ]  # fmt: skip
-    copies = [
-        Copy(index.name, shard, number == 0, CopyState.UNASSIGNED, None)
-        for index in made
-        for shard in range(index.primaries)
-        for number in range(index.replicas + 1)
-    ]
+    copies = [copy for index in made for shard in range(index.primaries) for copy in index.build_copies(shard)]
     world = World(nodes, made, copies, clock)
     world.elected = next(node.name for node in nodes if node.eligible)
     membership.reconfigure(world)

@@ -21,7 +21,7 @@ from shardlift.simulator import saved
 from shardlift.simulator.build import build_world
 from shardlift.simulator.clock import ClusterClock
 from shardlift.simulator.parts import MIB, IndexSpec
-from shardlift.simulator.world import World
+from shardlift.simulator.world import Storage, World
 
 DATA_MAX_BYTES = 2**50
 _INDICES_MAX = 1000
@@ -129,7 +129,7 @@ class SimulatedClusters:
 _ADDRESSES = 2**17 - 2
 
 
-class _InFile:
+class _InFile(Storage):
     """Stores a cluster in a file. Each change replaces the whole file, and other processes then load it again.
 
     Scheduled events do not write. Each process runs them itself, with the same result.

@@ -13,7 +13,7 @@ from fnmatch import fnmatchcase
 
 from shardlift.model import CopyState, Decision, EngineKind, Version
 from shardlift.simulator.parts import Copy, SimIndex, SimNode
-from shardlift.simulator.settings import Filters, own_filters
+from shardlift.simulator.settings import Filters, own_filters, split_list
 from shardlift.simulator.state import ClusterState
 
 # From these releases on, awareness ignores an index that expands to all nodes.
@@ -122,17 +122,9 @@ def _filters(scope: str, kind: str, wanted: Mapping[str, str]) -> str:
 
 def _hit(cluster: ClusterState, node: SimNode, key: str, value: str) -> bool:
     attribute = key.split(".", 1)[1]
-    own = (
-        {
-            "_id": node.node_id,
-            "_name": node.name,
-            "_ip": node.address,
-            "_host": node.address,
-        }.get(attribute)
-        or cluster.attribute(node, attribute)
-        or ""
-    )
-    words = [word.strip() for word in value.split(",") if word.strip()]
+    built_in = {"_id": node.node_id, "_name": node.name, "_ip": node.address, "_host": node.address}
+    own = built_in.get(attribute) or cluster.attribute(node, attribute) or ""
+    words = split_list(value)
     if attribute == "_id":
         return own in words
     return any(fnmatchcase(own, word) for word in words)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Collection, Iterator, Mapping
+from collections.abc import AsyncIterator, Collection, Mapping
 from contextlib import asynccontextmanager
 from functools import lru_cache
 
@@ -56,22 +56,17 @@ _WATERMARKS = {"low": "85%", "high": "90%", "flood_stage": "95%"}
 
 
 class _Responses(Engine):
-    """Answers from the state of the world. Each call passes `interceptor`, and takes `call_s` after its work.
+    """Answers from the state of the world. Each call passes `interceptor`, and takes `_CALL_S` after its work.
 
     `addresses`: where the caller expects nodes. One that has another address now does not answer there.
     """
 
     def __init__(
-        self,
-        world: World,
-        interceptor: Interceptor | None = None,
-        call_s: float = _CALL_S,
-        addresses: Mapping[str, str] | None = None,
+        self, world: World, interceptor: Interceptor | None = None, addresses: Mapping[str, str] | None = None
     ) -> None:
         self._addresses = addresses or {}
         self._world = world
         self._interceptor = interceptor or NoInterceptor()
-        self._call_s = call_s
         self.indices = SimIndices(self._call)
         self.restores = SimRestores(self._call)
         self.objects = SimObjects(self._call)
@@ -316,7 +311,7 @@ class _Responses(Engine):
     async def _done(self, call: str, where: str, *, effect: bool) -> None:
         # After the work: no time may pass between the check of the lease and the effect.
         await self._interceptor.after(call, where, effect=effect)
-        await self._world.clock.sleep(self._call_s)
+        await self._world.clock.sleep(_CALL_S)
 
     def _answering(self, *, master: bool = True) -> World:
         world = self._world
@@ -497,16 +492,11 @@ def _explained(world: World, copy: Copy) -> Explanation:
 
 def _tried(world: World, move: Move) -> MoveVerdict:
     copy = next((one for one in world.group((move.index, move.shard)) if one.node == move.source), None)
+    target = world.nodes.get(move.target)
     if copy is None:
         decisions = [Decision("move_allocation_command", "NO", f"no such shard on {move.source}", move.target)]
+    elif target is None or not target.up:
+        decisions = [Decision("move_allocation_command", "NO", "no such node", move.target)]
     else:
-        decisions = list(_objections(world, copy, move.target))
+        decisions = verdicts(world, copy, target)
     return MoveVerdict(move, allowed=all(one.verdict != "NO" for one in decisions), decisions=tuple(decisions))
-
-
-def _objections(world: World, copy: Copy, target: str) -> Iterator[Decision]:
-    node = world.nodes.get(target)
-    if node is None or not node.up:
-        yield Decision("move_allocation_command", "NO", "no such node", target)
-    else:
-        yield from verdicts(world, copy, node)

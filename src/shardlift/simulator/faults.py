@@ -155,5 +155,3 @@ def _end(cluster: SimulatedCluster, fault: Fault) -> None:
             world.unhang_node(name)
         case FaultKind.DISK_FULL:
             world.free_disk(name)
-        case _:
-            return

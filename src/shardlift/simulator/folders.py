@@ -8,9 +8,8 @@ from __future__ import annotations
 
 from copy import deepcopy
 
-from shardlift.model import CopyState
 from shardlift.model.values.numbers import duration
-from shardlift.simulator.parts import Copy, Folder, KeptFiles, KeptTree, Metadata, SimNode
+from shardlift.simulator.parts import Folder, KeptFiles, KeptTree, Metadata, SimNode
 from shardlift.simulator.state import ClusterState
 
 
@@ -92,10 +91,7 @@ def _go_back(cluster: ClusterState, state: Metadata) -> None:
         found = [node.disk[group] for node in cluster.nodes.values() if group in node.disk]
         shard.acknowledged = max([shard.acknowledged, *(one.documents for one in found if one.aid in shard.in_sync)])
         reason = "CLUSTER_RECOVERED" if shard.in_sync else "INDEX_CREATED"
-        cluster.copies += [
-            Copy(*group, number == 0, CopyState.UNASSIGNED, None, reason=reason)
-            for number in range(cluster.indices[group[0]].replicas + 1)
-        ]
+        cluster.copies += cluster.indices[group[0]].build_copies(group[1], reason)
     cluster.index_groups()
     cluster.returns += 1
     for group, shard in before.items():

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from shardlift.errors import HookError
 from shardlift.model import Node
-from shardlift.simulator.interceptors import Interceptor, NoInterceptor
+from shardlift.simulator.interceptors import Interceptor
 from shardlift.simulator.world import World
 
 _POOL = "nodes"
@@ -13,9 +13,9 @@ _POOL = "nodes"
 class SimulatedLoadBalancer:
     """Sends clients to all nodes except `World.without_clients`."""
 
-    def __init__(self, world: World, interceptor: Interceptor | None = None) -> None:
+    def __init__(self, world: World, interceptor: Interceptor) -> None:
         self._world = world
-        self._interceptor = interceptor or NoInterceptor()
+        self._interceptor = interceptor
 
     async def pools(self, node: Node) -> tuple[str, ...] | None:
         return () if node.name in self._world.without_clients else (_POOL,)

@@ -47,7 +47,7 @@ def reroute(cluster: ClusterState) -> None:
         _assign_replica(cluster, copy, holders.get(copy.group, ()))
     for copy in maybe_unwanted(cluster):
         if copy.state is CopyState.STARTED and may_remain(cluster, copy):
-            _move_away(cluster, copy)
+            _begin_on_best_node(cluster, copy)
     _rebalance(cluster)
     _plan_next(cluster)
 
@@ -155,11 +155,8 @@ def _assign_replica(cluster: ClusterState, copy: Copy, holders: Sequence[SimNode
         if copy.group in node.disk and allowed(cluster, copy, node):
             _begin(cluster, copy, node)
             return
-    if copy.delayed_until_s > cluster.now_s:
-        return
-    target = _best(cluster, copy)
-    if target is not None:
-        _begin(cluster, copy, target)
+    if copy.delayed_until_s <= cluster.now_s:
+        _begin_on_best_node(cluster, copy)
 
 
 def begin_move(cluster: ClusterState, wish: Wish) -> None:
@@ -169,7 +166,7 @@ def begin_move(cluster: ClusterState, wish: Wish) -> None:
     _plan_next(cluster)
 
 
-def _move_away(cluster: ClusterState, copy: Copy) -> None:
+def _begin_on_best_node(cluster: ClusterState, copy: Copy) -> None:
     target = _best(cluster, copy)
     if target is not None:
         _begin(cluster, copy, target)
@@ -250,10 +247,10 @@ def _plan_next(cluster: ClusterState) -> None:
     cluster.flow = flow = _flow(cluster)
     if not cluster.moves:
         return
-    number = cluster.new_flow()
+    cluster.flow_number = cluster.new_number()  # events with earlier numbers do nothing
     ends = [max(move.left_bytes, 0.0) / rate for move, rate in flow.rates.items()]
     begins = [move.known_s - cluster.now_s for move in cluster.moves if move not in flow.rates]
-    cluster.later(min(ends + begins), "flowed", number)
+    cluster.later(min(ends + begins), "flowed", cluster.flow_number)
 
 
 def _flowed(cluster: ClusterState, number: int) -> str:

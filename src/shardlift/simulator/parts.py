@@ -241,6 +241,11 @@ class SimIndex:
     used: bool = True
     rolled_over_ms: int | None = None
 
+    def build_copies(self, shard: int, reason: str | None = None) -> list[Copy]:
+        """Return the unassigned copies of a shard, the primary first."""
+        numbers = range(self.replicas + 1)
+        return [Copy(self.name, shard, number == 0, CopyState.UNASSIGNED, None, reason=reason) for number in numbers]
+
     @property
     def writable(self) -> bool:
         return self.used and not self.closed and self.settings.get("index.blocks.write") != "true"

@@ -7,11 +7,10 @@ from copy import deepcopy
 from dataclasses import replace
 
 from shardlift.errors import EngineError
-from shardlift.model import CopyState
 from shardlift.model.restore import Contents, IndexRestore, NameKind, RestoreOrder, RestoresSeen
 from shardlift.model.values.renaming import Renaming
 from shardlift.simulator import movement
-from shardlift.simulator.parts import MIB, Copy, Restoring, SavedIndex, Shard
+from shardlift.simulator.parts import MIB, Restoring, SavedIndex, Shard
 from shardlift.simulator.state import ClusterState
 
 _BYTES_PER_S = 40 * MIB  # of each data node, the engines' default
@@ -63,10 +62,7 @@ def begin(
         index.aliases = index.aliases if order.aliases else replaced[name].aliases if name in replaced else {}
         for shard in range(index.primaries):
             cluster.shards[name, shard] = Shard()
-            cluster.copies += [
-                Copy(name, shard, number == 0, CopyState.UNASSIGNED, None, reason=_WAITS)
-                for number in range(index.replicas + 1)
-            ]
+            cluster.copies += index.build_copies(shard, _WAITS)
         until_s = from_s + max(index.copy_bytes * index.primaries / rate, _LEAST_S / len(new))
         cluster.restores[name] = Restoring(order.snapshot, one.documents, from_s, until_s, cluster.wall_ms(from_s))
         cluster.later(until_s - cluster.now_s, "restore_ended", name)

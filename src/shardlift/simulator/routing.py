@@ -22,9 +22,6 @@ class Tally:
     bytes: int
 
 
-_EMPTY = Tally(0, 0)
-
-
 class Routing:
     """Change copies only through `put` and `promote`, or the lookups are wrong.
 
@@ -89,9 +86,8 @@ class Routing:
         """Return number and size of the copies in `placed`."""
         found = self._tallies.get(name)
         if found is None:
-            placed = self._placed.get(name)
-            found = Tally(len(placed), sum(indices[copy.index].copy_bytes for copy in placed)) if placed else _EMPTY
-            self._tallies[name] = found
+            placed = self.placed(name)
+            found = self._tallies[name] = Tally(len(placed), sum(indices[copy.index].copy_bytes for copy in placed))
         return found
 
     def observed(

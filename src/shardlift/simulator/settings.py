@@ -40,7 +40,7 @@ class InForce:
     @cached_property
     def awareness(self) -> Mapping[str, tuple[str, ...]]:
         """The awareness attributes, each with its forced values."""
-        return {name: _listed(self.value(forced_setting(name))) for name in _listed(self.value(AWARE_OF))}
+        return {name: split_list(self.value(forced_setting(name))) for name in split_list(self.value(AWARE_OF))}
 
     @cached_property
     def copies_step(self) -> int:
@@ -83,7 +83,7 @@ class InForce:
         return float(text.rstrip("%")) if text.endswith("%") else default
 
 
-def _listed(text: str) -> tuple[str, ...]:
+def split_list(text: str) -> tuple[str, ...]:
     return tuple(word.strip() for word in text.split(",") if word.strip())
 
 

@@ -103,11 +103,6 @@ class ClusterState:
         self.last_number += 1
         return self.last_number
 
-    def new_flow(self) -> int:
-        """Return the number of the next recovery event. Events with earlier numbers do nothing."""
-        self.flow_number = self.new_number()
-        return self.flow_number
-
     def wall_ms(self, at_s: float) -> int:
         """Convert the cluster's time to the wall time of its nodes."""
         return int((self.clock.now().timestamp() - (self.clock.elapsed_s() - at_s) / self.speed) * 1000)

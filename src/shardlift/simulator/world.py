@@ -8,12 +8,10 @@ lists what the simulator models, and from which sources.
 from __future__ import annotations
 
 import heapq
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import AbstractContextManager, contextmanager, nullcontext
-from typing import Protocol
+from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager, nullcontext
 
 from shardlift.errors import EngineError
-from shardlift.model import CopyState
 from shardlift.simulator import membership, movement, reindexing, restores, snapshots
 from shardlift.simulator.parts import Copy, Due, IndexSpec, Shard, SimIndex, SimNode
 from shardlift.simulator.state import ClusterState
@@ -32,23 +30,14 @@ _EVENTS: dict[str, Callable[..., str]] = {
 }
 
 
-class Storage(Protocol):
-    """Where a world is stored between two calls."""
+class Storage:
+    """Where a world is stored between two calls. This base class writes nothing: the world ends with its process."""
 
     def refresh(self) -> None:
         """Load the changes that another process has stored since."""
 
     def exclusive(self) -> AbstractContextManager[None]:
         """Keep other processes from changing the world, and store the world at the end, also after an error."""
-
-
-class InMemory:
-    """The storage of a world that ends with its process. Nothing is written."""
-
-    def refresh(self) -> None:
-        return None
-
-    def exclusive(self) -> AbstractContextManager[None]:
         return nullcontext()
 
 
@@ -58,7 +47,7 @@ class World(ClusterState):
     def __init__(self, nodes: list[SimNode], indices: list[SimIndex], copies: list[Copy], clock: Clock) -> None:
         super().__init__(nodes, indices, copies, clock)
         self.on_event: Callable[[str], None] = lambda _line: None
-        self.storage: Storage = InMemory()
+        self.storage = Storage()
 
     # time
 
@@ -76,14 +65,12 @@ class World(ClusterState):
         self._writes_until(until_s)
         self.now_s = max(self.now_s, until_s)
 
-    @contextmanager
-    def changing(self) -> Iterator[None]:
+    def changing(self) -> AbstractContextManager[None]:
         """Wrap a change from outside: other processes wait, and the world is stored at the end.
 
         The body must not await. Scheduled events need no wrapper: they happen again when a process loads the world.
         """
-        with self.storage.exclusive():
-            yield
+        return self.storage.exclusive()
 
     @staticmethod
     def named(name: str, arguments: Sequence[str | int]) -> Due:
@@ -153,15 +140,12 @@ class World(ClusterState):
         eldest = min((node for node in self.nodes.values() if node.up), key=lambda node: node.release)
         engine, oldest = eldest.engine, eldest.version
         settings = {"index.creation_date": str(self.wall_ms(self.now_s)), **spec.settings}
-        self.indices[spec.name] = SimIndex(
+        index = self.indices[spec.name] = SimIndex(
             spec.name, spec.primaries, spec.replicas, spec.copy_bytes, engine, oldest, settings
         )
         for shard in range(spec.primaries):
             self.shards[spec.name, shard] = Shard()
-            for number in range(spec.replicas + 1):
-                self.copies.append(
-                    Copy(spec.name, shard, number == 0, CopyState.UNASSIGNED, None, reason="INDEX_CREATED")
-                )
+            self.copies += index.build_copies(shard, "INDEX_CREATED")
         self.index_groups()
         self.changed()
 

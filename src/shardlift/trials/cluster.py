@@ -6,6 +6,7 @@ import random
 import uuid
 from collections.abc import Callable
 from datetime import datetime
+from functools import partial
 
 from shardlift.model import Cluster, ClusterStatus, Image, InstanceType, Node, Strategy
 from shardlift.simulator.build import build_world, sim_image
@@ -77,18 +78,15 @@ def simulated(scenario: Scenario, cluster: Cluster, clock: Clock) -> World:
     for layer, key, value in scenario.settings:
         world.put_cluster_setting(layer, key, value)
     for at_s, name, load in scenario.loads:
-        world.at(at_s, _load_changes(world, name, load))
+        world.at(at_s, partial(_change_load, world, name, load))
     world.write_every(scenario.writes_every_s)
     return world
 
 
-def _load_changes(world: World, name: str, load: float | None) -> Callable[[], str]:
-    def change() -> str:
-        if name in world.nodes:
-            world.nodes[name].load_1m = load
-        return f"the load of {name} is {load}"
-
-    return change
+def _change_load(world: World, name: str, load: float | None) -> str:
+    if name in world.nodes:
+        world.nodes[name].load_1m = load
+    return f"the load of {name} is {load}"
 
 
 def _settings(index: IndexDraw) -> dict[str, str]:

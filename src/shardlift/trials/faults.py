@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Protocol
 
 from shardlift.errors import ShardliftError
@@ -15,10 +16,8 @@ from shardlift.trials.process import Process
 from shardlift.trials.scenario import Fault
 from shardlift.trials.time import VirtualClock
 
-_MIB = 2**20
 _EXCLUDE_ID = "cluster.routing.allocation.exclude._id"
 PIN = "index.routing.allocation.require._name"
-_SINGLE_EVERY_S = 4.0
 
 
 class Stage(Protocol):
@@ -171,26 +170,16 @@ async def _exclusion_removed(stage: Stage, fault: Fault) -> None:
 
 
 async def _index_created(stage: Stage, fault: Fault) -> None:
-    spec = IndexSpec(fault.where, primaries=1, replicas=int(fault.value), copy_bytes=_MIB)
-    stage.world.create_index(spec)
+    stage.world.create_index(IndexSpec(fault.where, primaries=1, replicas=int(fault.value)))
 
 
-async def _logs_begin(stage: Stage, fault: Fault) -> None:
-    """A policy creates an index every second."""
-    for second in range(int(fault.for_s)):
-        name = f"{fault.where}-{second}"
-        stage.invariants.created[name] = stage.clock.elapsed_s()
-        stage.world.create_index(IndexSpec(name, primaries=1, replicas=1, copy_bytes=_MIB))
-        await stage.clock.sleep(1)
-
-
-async def _single_copies_begin(stage: Stage, fault: Fault) -> None:
-    """A policy creates an index without replicas every few seconds, so some come while a sub-step waits."""
-    for number in range(int(fault.for_s / _SINGLE_EVERY_S)):
+async def _create_indices(stage: Stage, fault: Fault, *, replicas: int, every_s: float) -> None:
+    """A policy creates indices at regular intervals, so some come while a sub-step waits."""
+    for number in range(int(fault.for_s / every_s)):
         name = f"{fault.where}-{number}"
         stage.invariants.created[name] = stage.clock.elapsed_s()
-        stage.world.create_index(IndexSpec(name, primaries=1, replicas=0, copy_bytes=_MIB))
-        await stage.clock.sleep(_SINGLE_EVERY_S)
+        stage.world.create_index(IndexSpec(name, primaries=1, replicas=replicas))
+        await stage.clock.sleep(every_s)
 
 
 async def _index_pinned(stage: Stage, fault: Fault) -> None:
@@ -228,8 +217,8 @@ _CAUSES: dict[str, Callable[[Stage, Fault], Awaitable[None]]] = {
     "setting changed": _setting_changed,
     "exclusion removed": _exclusion_removed,
     "index created": _index_created,
-    "an index every second": _logs_begin,
-    "indices without replicas": _single_copies_begin,
+    "an index every second": partial(_create_indices, replicas=1, every_s=1),
+    "indices without replicas": partial(_create_indices, replicas=0, every_s=4),
     "index pinned": _index_pinned,
     "index deleted": _index_deleted,
     "snapshot": _snapshot,

@@ -159,8 +159,8 @@ class Invariants:
 
     # at the end
 
-    def judge(self, task: Task, *, stable: bool) -> None:
-        """Check everything that must hold once the task has ended. `stable`: all clean-up is done."""
+    def judge(self, task: Task) -> None:
+        """Check everything that must hold once the task has ended and all clean-up is done."""
         world = self.world
         lost = world.lost()
         if lost:
@@ -168,11 +168,10 @@ class Invariants:
         if task.status is TaskStatus.RUNNING:
             self.violated(f"the task has not ended, and waits for: {task.blocked_by or 'nothing'}")
             return
-        if stable:
-            turned = task.plan.aware and task.status is TaskStatus.SUCCESS
-            if turned and world.persistent.get(AWARE_OF) == world.zone_attribute:
-                self.expected["persistent", AWARE_OF] = world.zone_attribute
-            self._settings_as_expected()
+        turned = task.plan.aware and task.status is TaskStatus.SUCCESS
+        if turned and world.persistent.get(AWARE_OF) == world.zone_attribute:
+            self.expected["persistent", AWARE_OF] = world.zone_attribute
+        self._settings_as_expected()
         extra = [node for node in world.nodes.values() if node.extra]
         spares = [node.name for node in extra]
         # At most one spare node for copies, and one temporary master.

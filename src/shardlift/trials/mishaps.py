@@ -49,9 +49,9 @@ class MishapTrial(Trial, ABC):
     async def _happen(self, fault: Fault) -> None:
         """Cause a fault that hits neither a process nor the database, or send the request that it names."""
 
-    @abstractmethod
     def _failed(self, what: str, why: str) -> None:
         """Learn that Shardlift has refused a request."""
+        self.invariants.note(f"FAILED {what}: {why}")
 
     def _journaled(self, event: Event) -> str:
         """Return the name of the event that a sub-step has ended."""

@@ -54,7 +54,7 @@ class Process:
         self.last_point = ""
         self.on_point: Callable[[str], None] = lambda _what: None
         self.on_write: Callable[[], None] = lambda: None
-        self._frozen: asyncio.Future[None] | None = None
+        self.thawed: asyncio.Future[None] | None = None  # None unless the process is frozen
         self._tasks: set[asyncio.Task[Any]] = set()
         self._connections: list[SynchronousConnection] = []
         self._path = path
@@ -103,12 +103,12 @@ class Process:
 
     def freeze(self) -> None:
         """Stop all tasks, as SIGSTOP does."""
-        if self._frozen is None and self.alive:
-            self._frozen = _Thaw()
+        if self.thawed is None and self.alive:
+            self.thawed = _Thaw()
 
     def thaw(self) -> None:
         """Continue all tasks, as SIGCONT does."""
-        frozen, self._frozen = self._frozen, None
+        frozen, self.thawed = self.thawed, None
         if frozen is not None and not frozen.done():
             frozen.set_result(None)
 
@@ -153,10 +153,6 @@ class Process:
     def adopt(self, task: asyncio.Task[Any]) -> None:
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
-
-    @property
-    def thawed(self) -> asyncio.Future[None] | None:
-        return self._frozen
 
 
 class _Thaw(asyncio.Future[None]):

@@ -7,11 +7,9 @@ from pathlib import Path
 
 from shardlift.model import Strategy
 from shardlift.service.service import Service
-from shardlift.simulator.backend import SimBackend
 from shardlift.simulator.reverting import RevertingDriver
 from shardlift.trials.cluster import OLD, TARGET
 from shardlift.trials.interceptors import TrialInterceptor
-from shardlift.trials.process import Process
 from shardlift.trials.scenario import Rest, draw
 from shardlift.trials.trial import Trial
 
@@ -46,10 +44,8 @@ class RevertTrial(Trial):
             self._broken.folder.opened_by = None
         self.invariants.after_event(line)
 
-    def _backend(self, process: Process) -> SimBackend:
-        interceptor = TrialInterceptor(process, self.invariants, self.dice, self.scenario.rest)
-        self.interceptors.append(interceptor)
-        return SimBackend(self.world, self.images, interceptor, RevertingDriver(self.world, self.images, interceptor))
+    def _build_driver(self, interceptor: TrialInterceptor) -> RevertingDriver:
+        return RevertingDriver(self.world, self.images, interceptor)
 
     async def _play(self, service: Service) -> str:
         outcome = await super()._play(service)

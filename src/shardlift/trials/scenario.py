@@ -203,7 +203,7 @@ def draw(seed: int) -> Scenario:
     data = sum("data" in node.roles for node in nodes)
     strategy = dice.choice(_STRATEGIES)
     indices = _indices(dice, strategy, data)
-    calm = _chance(dice, 0.15)
+    calm = chance(dice, 0.15)
     raised = seed % _FIVE == _RAISED
     drawn = Scenario(
         seed=seed,
@@ -211,14 +211,14 @@ def draw(seed: int) -> Scenario:
         indices=indices,
         # Not drawn, so that older seeds keep their scenarios.
         strategy=Strategy.SURGE if seed % _SEVEN in _SURGE else strategy,
-        canary=_chance(dice, 0.2),
+        canary=chance(dice, 0.2),
         writes_every_s=dice.choice((0.5, 1.0, 2.0)),
         kills=tuple(_kill_point(dice) for _ in range(0 if calm else dice.choice((0, 1, 1, 1, 2, 3, 5)))),
-        rest=Rest() if calm or _chance(dice, 0.5) else _rest(dice),
+        rest=Rest() if calm or chance(dice, 0.5) else _rest(dice),
         faults=() if calm else _faults(dice, names, indices),
         settings=_settings(dice),
-        pause_at_s=dice.uniform(1, 150) if _chance(dice, 0.15) else None,
-        abort_at_s=dice.uniform(1, 200) if _chance(dice, 0.12) else None,
+        pause_at_s=dice.uniform(1, 150) if chance(dice, 0.15) else None,
+        abort_at_s=dice.uniform(1, 200) if chance(dice, 0.12) else None,
         batch_size=dice.choice((1, 1, 2, 3)),
         raise_max=_RAISE_MAX if raised else 1,
         loads=_loads(seed, names) if raised else (),
@@ -264,7 +264,7 @@ def _moved(scenario: Scenario) -> Scenario:
     """Return the scenario as a change of zones, in which the temporary master may die."""
     dice = random.Random(scenario.seed ^ 0x20E5)  # noqa: S311  (repeatable on purpose)
     faults = scenario.faults
-    if faults and _chance(dice, 0.5):
+    if faults and chance(dice, 0.5):
         dies = Fault(dice.uniform(5, 200), "node dies", _EXTRA_MASTER, for_s=dice.uniform(*_LENGTHS_S["node dies"]))
         faults = tuple(sorted((*faults, dies), key=lambda fault: fault.at_s))
     move = MoveDraw(*dice.choice(_MOVES))
@@ -287,12 +287,12 @@ def _nodes(dice: random.Random) -> tuple[NodeDraw, ...]:
     zones = _ZONES[: dice.choice((1, 2, 3, 3))]
     count = dice.choice((3, 3, 3, 4, 5, 6))
     boot_s = dice.choice((4.0, 8.0, 15.0))
-    dedicated = count <= _SMALL and _chance(dice, 0.2)
+    dedicated = count <= _SMALL and chance(dice, 0.2)
     roles = ("data", "ingest") if dedicated else ("cluster_manager", "data", "ingest")
     nodes = [NodeDraw(roles, zones[at % len(zones)], boot_s) for at in range(count)]
     if dedicated:
         nodes += [NodeDraw(("cluster_manager",), zones[at % len(zones)], boot_s) for at in range(3)]
-    elif _chance(dice, 0.2):
+    elif chance(dice, 0.2):
         nodes.append(NodeDraw(("ingest",), zones[0], boot_s))
     return tuple(nodes)
 
@@ -305,11 +305,11 @@ def _indices(dice: random.Random, strategy: Strategy, data: int) -> tuple[IndexD
             primaries=dice.choice((1, 1, 2, 3)),
             replicas=min(dice.choice((fewest, 1, 1, 2)), data - 2),
             copy_bytes=int(dice.choice((1, 20, 200, 1000)) * _MIB * dice.uniform(0.5, 1.5)),
-            segments=_chance(dice, 0.1),
+            segments=chance(dice, 0.1),
         )
         for at in range(dice.choice((1, 2, 3, 5)))
     ]
-    if _chance(dice, 0.2):
+    if chance(dice, 0.2):
         drawn.append(IndexDraw(".everywhere", 1, data - 1, _MIB, expand="0-all"))
     return tuple(drawn)
 
@@ -323,11 +323,11 @@ def _rest(dice: random.Random) -> Rest:
 
 def _settings(dice: random.Random) -> tuple[tuple[str, str, str], ...]:
     """Draw the settings of the operators, persistent or transient."""
-    if _chance(dice, 0.5):
+    if chance(dice, 0.5):
         return ()
     key, value = dice.choice(_HARMLESS)
     exclude = ("persistent", "cluster.routing.allocation.exclude._name", "long-gone")
-    return ((dice.choice(("persistent", "transient")), key, value), *((exclude,) if _chance(dice, 0.3) else ()))
+    return ((dice.choice(("persistent", "transient")), key, value), *((exclude,) if chance(dice, 0.3) else ()))
 
 
 def _faults(dice: random.Random, names: tuple[str, ...], indices: tuple[IndexDraw, ...]) -> tuple[Fault, ...]:
@@ -357,5 +357,5 @@ def _fault(dice: random.Random, names: tuple[str, ...], indices: tuple[IndexDraw
     )
 
 
-def _chance(dice: random.Random, share: float) -> bool:
+def chance(dice: random.Random, share: float) -> bool:
     return dice.random() < share

@@ -20,7 +20,7 @@ from shardlift.model import Image, Policy, Task, TaskStatus, WaitKind
 from shardlift.model.requests import MigrateRequest, UpgradeRequest
 from shardlift.service.service import Service
 from shardlift.simulator.backend import SimBackend
-from shardlift.simulator.interceptors import NoInterceptor
+from shardlift.simulator.driver import SimDriver
 from shardlift.simulator.world import World
 from shardlift.store.sqlite import connect
 from shardlift.store.sqlite_schema import migrate
@@ -56,6 +56,8 @@ class Verdict:
 
 class Trial:
     """Runs one scenario. `home`: an existing folder for its files. `images`: the cluster begins with the first."""
+
+    interceptor_type = TrialInterceptor
 
     def __init__(self, scenario: Scenario, home: Path, template: Path, images: tuple[Image, ...] = IMAGES) -> None:
         self.images = images
@@ -106,9 +108,12 @@ class Trial:
         return process
 
     def _backend(self, process: Process) -> SimBackend:
-        interceptor = TrialInterceptor(process, self.invariants, self.dice, self.scenario.rest)
+        interceptor = self.interceptor_type(process, self.invariants, self.dice, self.scenario.rest)
         self.interceptors.append(interceptor)
-        return SimBackend(self.world, self.images, interceptor)
+        return SimBackend(self.world, self.images, interceptor, self._build_driver(interceptor))
+
+    def _build_driver(self, interceptor: TrialInterceptor) -> SimDriver:
+        return SimDriver(self.world, interceptor)
 
     async def supervise(self) -> None:
         """Start the next control plane after each crash, as a service manager does."""
@@ -126,9 +131,7 @@ class Trial:
     async def run(self) -> Verdict:
         asyncio.get_running_loop().set_task_factory(task_factory)
         database = connect(self.path, lambda: SynchronousConnection(self.path, OpenGate()))
-        service = Service(
-            database, SimBackend(self.world, self.images, NoInterceptor()), self.settings, self.clock, "person"
-        )
+        service = Service(database, SimBackend(self.world, self.images), self.settings, self.clock, "person")
         await service.store.add_project(PROJECT, "trial", self.clock.now())
         await service.store.add_cluster(self.cluster)
         try:
@@ -154,7 +157,7 @@ class Trial:
         self._meanwhile(self.supervise(), cause_all(self, self.scenario.faults), self._requests(service, task))
         task = await self._to_the_end(service, task)
         await self._cleaned_up(service)
-        self.invariants.judge(task, stable=True)
+        self.invariants.judge(task)
         return str(task.status)
 
     def _meanwhile(self, *works: Coroutine[Any, Any, None]) -> None:

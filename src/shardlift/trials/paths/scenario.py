@@ -8,7 +8,7 @@ from enum import StrEnum
 
 from shardlift.model import EngineKind, Image, Strategy
 from shardlift.simulator.build import sim_image
-from shardlift.trials.scenario import OUTAGE, OUTAGE_S, Fault, IndexDraw, Mishap, NodeDraw, Rest, Scenario
+from shardlift.trials.scenario import OUTAGE, OUTAGE_S, Fault, IndexDraw, Mishap, NodeDraw, Rest, Scenario, chance
 
 FIRST_SEED = 1_000_000
 
@@ -97,14 +97,14 @@ def draw_path(seed: int) -> PathScenario:
     calm, delayed = seed % 10 == 0, seed % 10 in {1, 2}
     rough = not (calm or delayed)
     images, asking = dice.choice(_PATHS), dice.choice((Asking.PATH, Asking.PATH, Asking.QUEUE, Asking.SINGLY))
-    batches = _chance(dice, 0.15)
+    batches = chance(dice, 0.15)
     hops = len(images) - 1
     kinds = [OUTAGE] * 4 if delayed else []
     if rough:
         kinds = dice.choices(list(_KINDS), [weight for weight, _, _ in _KINDS.values()], k=dice.randint(1, 4))
-        kinds += [dice.choice(_ABORTS)] if _chance(dice, 0.4) else []
+        kinds += [dice.choice(_ABORTS)] if chance(dice, 0.4) else []
     mishaps = [_mishap(dice, kind, hops, asking) for kind in kinds]
-    if kinds and kinds[-1] in _ABORTS and _chance(dice, 0.4):
+    if kinds and kinds[-1] in _ABORTS and chance(dice, 0.4):
         mishaps.append(Mishap("abort", 0, dice.randint(1, 3), Fault(0.0, "killed")))
     return PathScenario(
         seed=seed,
@@ -114,18 +114,18 @@ def draw_path(seed: int) -> PathScenario:
             for at in range(dice.choice((1, 2)))
         ),
         strategy=Strategy.IN_PLACE if batches else dice.choice((Strategy.IN_PLACE, Strategy.AUTO, Strategy.DRAIN)),
-        canary=not batches and _chance(dice, 0.1),
+        canary=not batches and chance(dice, 0.1),
         writes_every_s=1.0,
-        rest=Rest(0.01, 0.01, 0.01, 0.01) if rough and _chance(dice, 0.25) else Rest(),
+        rest=Rest(0.01, 0.01, 0.01, 0.01) if rough and chance(dice, 0.25) else Rest(),
         batch_size=2 if batches else 1,
         images=images,
         asking=asking,
         rebuilding=Rebuilding.APART if asking is Asking.SINGLY else dice.choice((Rebuilding.AT_ONCE, *Rebuilding)),
-        rehearse=_chance(dice, 0.8),
+        rehearse=chance(dice, 0.8),
         preparations=_preparations(dice, hops),
         mishaps=tuple(mishaps),
-        second=rough and _chance(dice, 0.2),
-        snapshot_due_s=dice.uniform(1, 300) if rough and _chance(dice, 0.15) else None,
+        second=rough and chance(dice, 0.2),
+        snapshot_due_s=dice.uniform(1, 300) if rough and chance(dice, 0.15) else None,
     )
 
 
@@ -168,14 +168,10 @@ def _mishap(dice: random.Random, kind: str, hops: int, asking: Asking) -> Mishap
     after, begun, points_max = dice.choice(events)
     _, least_s, most_s = _KINDS.get(kind, (0, 0.0, 0.0))
     fault = Fault(
-        at_s=dice.uniform(0, 10) if _chance(dice, 0.3) else 0.0,
+        at_s=dice.uniform(0, 10) if chance(dice, 0.3) else 0.0,
         kind=kind,
         where=f"node-{dice.randint(1, 3)}" if kind == "node dies" else "",
         value=dice.choice(("locked", "hanging")) if kind == OUTAGE else "",
         for_s=dice.uniform(least_s, most_s),
     )
     return Mishap(after, begun, dice.randint(0, points_max), fault)
-
-
-def _chance(dice: random.Random, share: float) -> bool:
-    return dice.random() < share

@@ -26,14 +26,12 @@ from shardlift.model.requests import UpgradeRequest
 from shardlift.planning.paths.versions import oldest_index
 from shardlift.service.operations import OperationStatus
 from shardlift.service.service import Service
-from shardlift.simulator.backend import SimBackend
 from shardlift.trials.faults import cause
 from shardlift.trials.interceptors import TrialInterceptor
 from shardlift.trials.mishaps import MishapTrial
 from shardlift.trials.paths.hosts import SlowHosts, Staging
 from shardlift.trials.paths.invariants import PathInvariants
 from shardlift.trials.paths.scenario import Asking, PathScenario, Rebuilding
-from shardlift.trials.process import Process
 from shardlift.trials.scenario import Fault
 from shardlift.work.admission import Patience
 
@@ -69,10 +67,8 @@ class PathTrial(MishapTrial):
         self._operation: str | None = None
         self._wants_abort = False
 
-    def _backend(self, process: Process) -> SimBackend:
-        interceptor = TrialInterceptor(process, self.invariants, self.dice, self.scenario.rest)
-        self.interceptors.append(interceptor)
-        return SimBackend(self.world, self.images, interceptor, SlowHosts(self.staging, interceptor))
+    def _build_driver(self, interceptor: TrialInterceptor) -> SlowHosts:
+        return SlowHosts(self.staging, interceptor)
 
     def _committed(self) -> str:
         return self.invariants.committed()
@@ -86,7 +82,7 @@ class PathTrial(MishapTrial):
 
     def _failed(self, what: str, why: str) -> None:
         """Repair the hosts if they are the cause. A database that takes no write is never a reason to fail."""
-        self.invariants.note(f"FAILED {what}: {why}")
+        super()._failed(what, why)
         if not self.staging.repair(why) and self.scenario.only_delayed:
             self.invariants.violated(f"{what} has failed, but the work was only delayed: {why}")
 
@@ -142,7 +138,7 @@ class PathTrial(MishapTrial):
             task = await service.task(invariants.hops[-1])
             if outcome == "ABORTED" and task.status is not TaskStatus.SUCCESS and not task.aborting:
                 invariants.violated(f"the path is ABORTED, but its task is {task.status} and was not aborted")
-            invariants.judge(task, stable=True)
+            invariants.judge(task)
         invariants.judge_indices()
 
     async def _attend(self, service: Service) -> str:

@@ -235,7 +235,7 @@ class WayBackInvariants(Invariants):
                 for (layer, key), value in self.expected.items()
                 if layer == "persistent" or key in world.transient
             }
-        self.judge(task, stable=True)
+        self.judge(task)
         if world.undone_writes != self._undone:
             self.violated("the cluster has dropped writes, but no rollback has succeeded since")
         for node in world.nodes.values():

@@ -12,14 +12,12 @@ from shardlift.model import REBALANCE, HookKind, Policy, StepStatus, Task, TaskS
 from shardlift.model.requests import RestartRequest, UpgradeRequest
 from shardlift.service.service import Service
 from shardlift.simulator import snapshots
-from shardlift.simulator.backend import SimBackend
 from shardlift.store.encryption import Encryption
 from shardlift.store.hooks import HookStore
 from shardlift.trials.cluster import OLD
 from shardlift.trials.faults import PIN, cause
 from shardlift.trials.interceptors import TrialInterceptor
 from shardlift.trials.mishaps import MishapTrial
-from shardlift.trials.process import Process
 from shardlift.trials.scenario import Fault
 from shardlift.trials.way_back.invariants import WayBackInvariants
 from shardlift.trials.way_back.scenario import WayBackScenario, Wish
@@ -54,6 +52,7 @@ class WayBackTrial(MishapTrial):
 
     scenario: WayBackScenario
     invariants: WayBackInvariants
+    interceptor_type = _SlowInterceptor
 
     def __init__(self, scenario: WayBackScenario, home: Path, template: Path) -> None:
         super().__init__(scenario, home, template, (OLD, scenario.target), scenario.mishaps)
@@ -66,11 +65,6 @@ class WayBackTrial(MishapTrial):
         self._refusals = 0  # of the rejection
         self._faults = 0  # that are not over yet
 
-    def _backend(self, process: Process) -> SimBackend:
-        interceptor = _SlowInterceptor(process, self.invariants, self.dice, self.scenario.rest)
-        self.interceptors.append(interceptor)
-        return SimBackend(self.world, self.images, interceptor)
-
     # faults
 
     def _committed(self) -> str:
@@ -79,9 +73,6 @@ class WayBackTrial(MishapTrial):
     def _journaled(self, event: Event) -> str:
         self.invariants.note(f"-- {event.node} has done {event.order} {event.order.title}")
         return f"{self.invariants.wish} {event.order}"
-
-    def _failed(self, what: str, why: str) -> None:
-        self.invariants.note(f"FAILED {what}: {why}")
 
     async def _happen(self, fault: Fault) -> None:
         task_id, world = self.invariants.task_id, self.world
