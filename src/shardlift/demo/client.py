@@ -103,7 +103,7 @@ class ClusterClient:
         first = next(self._turn)
         for attempt in itertools.count():
             url = self._urls[(first + attempt) % len(self._urls)]
-            outcome = await self._try(url, call, again=attempt > 0)
+            outcome = await self.ask(url, call, again=attempt > 0)
             unsent = unsent or (attempt == 0 and outcome.unsent)
             if outcome.ok and good is not None and not good(outcome.body):
                 outcome = Outcome(0, outcome.body, (f"{url}: the response is incomplete",))
@@ -116,11 +116,8 @@ class ClusterClient:
                 pause_s = min(pause_s * 2, _PAUSE_MAX_S)
         raise AssertionError("the loop above always returns")
 
-    async def ask(self, url: str, call: Call) -> Outcome:
-        """Send the call to this node only, once."""
-        return await self._try(url, call, again=False)
-
-    async def _try(self, url: str, call: Call, *, again: bool) -> Outcome:
+    async def ask(self, url: str, call: Call, *, again: bool = False) -> Outcome:
+        """Send the call to this node only, once. `again`: this is a retry."""
         path = call.again_path if again and call.again_path is not None else call.path
         headers = {"Content-Type": call.content_type} if call.body is not None else {}
         try:

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import json
 import random
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from typing import Any
 
 from shardlift.demo.client import Call, ClusterClient
 from shardlift.errors import EngineError
@@ -52,13 +53,12 @@ async def write(client: ClusterClient, image: Image, index: str, body: bytes) ->
         raise EngineError(f"{index} rejected documents; the first error: {first.get('error')}")
 
 
-async def must(client: ClusterClient, call: Call, what: str) -> dict[str, list[dict[str, dict[str, int]]]]:
+async def must(client: ClusterClient, call: Call, what: str, *, good: Callable[[Any], bool] | None = None) -> Any:
     """Return the body of the answer. If the call fails, raises EngineError with `what` before the reason."""
-    outcome = await client.call(call)
+    outcome = await client.call(call, good=good)
     if not outcome.ok:
         raise EngineError(f"{what}: {outcome}")
-    body: dict[str, list[dict[str, dict[str, int]]]] = outcome.body
-    return body
+    return outcome.body
 
 
 def share(documents: int, index: str) -> int:

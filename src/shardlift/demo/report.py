@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from dataclasses import dataclass
 
-from shardlift.demo.probe import Tally
 from shardlift.demo.stage import Probed
 from shardlift.model import Image, StepStatus, Strategy, SubStep, Task
 from shardlift.text.readable import duration
@@ -88,7 +86,7 @@ def _client_problems(results: Probed[str]) -> list[str]:
 
 def _client_figures(results: Probed[str]) -> list[tuple[str, str, object]]:
     writes, searches = results.probe.writes, results.probe.searches
-    both: Sequence[Tally] = (writes, searches)
+    both = (writes, searches)
     return [
         ("requests", "client requests", sum(tally.sent for tally in both)),
         ("met_down", "first attempts sent to the stopped node", sum(tally.met_down for tally in both)),

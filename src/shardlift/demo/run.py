@@ -89,7 +89,9 @@ async def upgraded(stage: Stage, options: DemoOptions, say: Say) -> Report:
             results = await under_load(stage, act, say)
     except Exception:
         say(f"end of the server's log:\n{log_tail(home)}")
-        await _say_failure(stage, say)
+        with suppress(IndexError):  # no task exists yet
+            for line in failing_step(await _task(stage)):
+                say(line)
         raise
     task = await _task(stage)
     if results.result != "SUCCESS":
@@ -106,12 +108,6 @@ async def upgraded(stage: Stage, options: DemoOptions, say: Say) -> Report:
 
 async def _task(stage: Stage) -> Task:
     return (await stage.service.tasks(stage.cluster.id)).items[0]
-
-
-async def _say_failure(stage: Stage, say: Say) -> None:
-    with suppress(IndexError):
-        for line in failing_step(await _task(stage)):
-            say(line)
 
 
 def _show(report: Report, say: Say, *, as_json: bool) -> None:

@@ -19,7 +19,7 @@ from rich.progress import Progress
 
 from shardlift.config.settings import Settings, load_settings
 from shardlift.demo.client import Call, ClusterClient
-from shardlift.demo.load import INDICES, create_indices, keep_apart, load, share
+from shardlift.demo.load import INDICES, create_indices, keep_apart, load
 from shardlift.demo.probe import Probe, Rates
 from shardlift.demo.verify import Verified, count, verify_probe
 from shardlift.errors import EngineError, ShardliftError
@@ -204,7 +204,7 @@ async def under_load(stage: Stage, act: Callable[[], Awaitable[T]], say: Say, ra
             wall_s=wall_s,
             probe=probe,
             verified=verified,
-            loaded=sum(share(stage.documents, index) for index in INDICES),
+            loaded=stage.documents,
             loaded_found=sum(found),
             versions=await versions(client, stage.cluster),
         )

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
 from shardlift.demo.client import Call, ClusterClient
+from shardlift.demo.load import must
 from shardlift.demo.probe import Probe, Written
 from shardlift.errors import EngineError
 
@@ -36,7 +37,8 @@ async def verify_probe(client: ClusterClient, urls: Sequence[str], probe: Probe)
     Raises EngineError if a node does not answer, because then it is unknown whether a document is lost.
     """
     indices = sorted({w.index for w in (*probe.acknowledged, *probe.doubtful)})
-    await _refresh(client, indices)
+    for index in indices:
+        await must(client, Call("POST", f"/{index}/_refresh"), f"{index} could not be refreshed")
     missing: set[str] = set()
     for url in urls:
         missing |= await _missing(client, url, probe.acknowledged, probe.run_id)
@@ -55,20 +57,10 @@ async def verify_probe(client: ClusterClient, urls: Sequence[str], probe: Probe)
 
 async def count(client: ClusterClient, index: str, query: Mapping[str, object]) -> int:
     """Count the matching documents of an index. Raises EngineError if a shard does not answer."""
-    body = json.dumps({"query": query}).encode()
-    outcome = await client.call(
-        Call("POST", f"/{index}/_count", body), good=lambda answer: answer["_shards"]["failed"] == 0
-    )
-    if not outcome.ok:
-        raise EngineError(f"the documents of {index} could not be counted: {outcome}")
-    return int(outcome.body["count"])
-
-
-async def _refresh(client: ClusterClient, indices: Iterable[str]) -> None:
-    for index in indices:
-        outcome = await client.call(Call("POST", f"/{index}/_refresh"))
-        if not outcome.ok:
-            raise EngineError(f"{index} could not be refreshed: {outcome}")
+    call = Call("POST", f"/{index}/_count", json.dumps({"query": query}).encode())
+    what = f"the documents of {index} could not be counted"
+    counted = await must(client, call, what, good=lambda answer: answer["_shards"]["failed"] == 0)
+    return int(counted["count"])
 
 
 async def _missing(client: ClusterClient, url: str, written: Sequence[Written], run_id: str) -> set[str]:
