@@ -12,7 +12,7 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 from shardlift.store.audit_chain import Chains, Verified, chain_of, digest_of
 from shardlift.store.codec import from_row
 from shardlift.store.database import Database
-from shardlift.store.tables import audit, audit_chain
+from shardlift.store.tables import audit, audit_chain, filter_project
 
 # To find surplus records, we must read all of them. So we do it rarely: a project can exceed its limits by a sixteenth.
 # For millions of records.
@@ -118,7 +118,7 @@ class AuditStore:
         only: AuditFilter | None = None,
     ) -> tuple[int, tuple[AuditRow, ...]]:
         """Return the number of all records, and one page of them, newest first. `start` counts from 1."""
-        where: list[ColumnElement[bool]] = [] if project_id is None else [audit.c.project_id == project_id]
+        where = filter_project(audit, project_id)
         if task_id is not None:
             where.append(audit.c.task_id == task_id)
         if only is not None:

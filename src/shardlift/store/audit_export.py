@@ -9,7 +9,7 @@ from sqlalchemy import insert, select, update
 
 from shardlift.store.audit import COLUMNS, AuditRow, lock_log
 from shardlift.store.codec import from_row
-from shardlift.store.database import Database
+from shardlift.store.database import Database, write_rows
 from shardlift.store.tables import audit, audit_export
 
 _BATCH = 100
@@ -49,16 +49,11 @@ class AuditExportStore:
             return None
         until = now + _CLAIM
         same = (of_channel, audit_export.c.record_id == place.record_id, audit_export.c.next_at == place.next_at)
-        async with self._database.write() as connection:
-            done = await connection.execute(update(audit_export).where(*same).values(next_at=until))
-        return (
-            Batch(channel, place.record_id, until, tuple(from_row(AuditRow, row) for row in rows))
-            if done.rowcount
-            else None
-        )
+        if not await write_rows(self._database, update(audit_export).where(*same).values(next_at=until)):
+            return None
+        return Batch(channel, place.record_id, until, tuple(from_row(AuditRow, row) for row in rows))
 
     async def finish(self, batch: Batch, record_id: int, next_at: datetime) -> None:
         """Continue after `record_id` from `next_at` on, unless another process has sent the batch in the meantime."""
         same = (audit_export.c.channel == batch.channel, audit_export.c.next_at == batch.until)
-        async with self._database.write() as connection:
-            await connection.execute(update(audit_export).where(*same).values(record_id=record_id, next_at=next_at))
+        await write_rows(self._database, update(audit_export).where(*same).values(record_id=record_id, next_at=next_at))

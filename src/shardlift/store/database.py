@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import asyncio
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from typing import Any
 
+from sqlalchemy import Executable, Row
 from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine
 
 from shardlift.errors import ShardliftError
@@ -112,3 +113,27 @@ class Database(ABC):
 
     async def close(self) -> None:
         await self._engine.dispose()
+
+
+async def fetch_rows(
+    database: Database, query: Executable, values: Mapping[str, Any] | None = None
+) -> Sequence[Row[*tuple[Any, ...]]]:
+    """Run one query in its own transaction."""
+    async with database.read() as connection:
+        return (await connection.execute(query, values)).all()
+
+
+async def fetch_column(database: Database, query: Executable) -> list[Any]:
+    """Run one query in its own transaction, and return its first column."""
+    return [row[0] for row in await fetch_rows(database, query)]
+
+
+async def fetch_value(database: Database, query: Executable) -> Any | None:
+    """Run one query in its own transaction, and return its first value. None if there is no row."""
+    return next(iter(await fetch_column(database, query)), None)
+
+
+async def write_rows(database: Database, statement: Executable) -> int:
+    """Run one statement in its own transaction, and return the number of affected rows."""
+    async with database.write() as connection:
+        return (await connection.execute(statement)).rowcount

@@ -65,10 +65,8 @@ class Encryption:
         """
         if not self.path.exists():
             if needed:
-                raise EncryptionError(
+                raise self._build_error(
                     f"the master key {self.path} is missing, and the secrets in the database are encrypted with it",
-                    field="SHARDLIFT_MASTER_KEY_FILE",
-                    value=str(self.path),
                     remedy="restore the file from your copy, or set SHARDLIFT_MASTER_KEY_FILE to it; if it is lost, "
                     "see `shardlift docs production#lost-master-key`",
                 )
@@ -80,10 +78,8 @@ class Encryption:
         self._load()
         missing = sorted(needed - self._keys.keys())
         if missing:
-            raise EncryptionError(
+            raise self._build_error(
                 f"{self.path} does not contain the master key {missing[0]}, which encrypts the secrets in the database",
-                field="SHARDLIFT_MASTER_KEY_FILE",
-                value=str(self.path),
                 remedy="use the file that belongs to this state directory; always copy a state directory together "
                 "with its master key",
             )
@@ -168,10 +164,8 @@ class Encryption:
         if seen == self._seen:
             return
         if stat.S_IMODE(found.st_mode) & 0o027:
-            raise EncryptionError(
+            raise self._build_error(
                 f"other users can read or change the master key {self.path}",
-                field="SHARDLIFT_MASTER_KEY_FILE",
-                value=str(self.path),
                 remedy=f"run `{command('chmod 600 {}', self.path)}`; if it may have been exposed, also run "
                 "`shardlift masterkey rotate`",
             )
@@ -209,12 +203,13 @@ class Encryption:
         )
 
     def _unusable(self, why: str) -> EncryptionError:
-        return EncryptionError(
+        return self._build_error(
             f"Shardlift cannot use the master key {self.path}: {why}",
-            field="SHARDLIFT_MASTER_KEY_FILE",
-            value=str(self.path),
             remedy="restore the file from your copy; see `shardlift docs production#lost-master-key`",
         )
+
+    def _build_error(self, message: str, remedy: str) -> EncryptionError:
+        return EncryptionError(message, field="SHARDLIFT_MASTER_KEY_FILE", value=str(self.path), remedy=remedy)
 
 
 def key_id_of(encrypted: str) -> str | None:

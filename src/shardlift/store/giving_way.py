@@ -8,7 +8,7 @@ from sqlalchemy import select, update
 
 from shardlift.errors import BusyError
 from shardlift.model.job import JobKind, JobStatus
-from shardlift.store.database import Database
+from shardlift.store.database import Database, fetch_value, write_rows
 from shardlift.store.tables import job
 
 
@@ -21,10 +21,8 @@ def gave_way() -> BusyError:
 async def give_way(database: Database, cluster_id: str, at: datetime) -> bool:
     """End the cluster's comparison. Return whether there is one, whose runner must first remove its sandbox."""
     mine = (job.c.cluster_id == cluster_id, job.c.kind == JobKind.COMPARE, job.c.status == JobStatus.RUNNING)
-    async with database.read() as connection:
-        if await connection.scalar(select(job.c.id).where(*mine).limit(1)) is None:
-            return False
-    async with database.write() as connection:
-        values = {"aborting": True, "error": gave_way().as_dict(), "ended_at": at}
-        await connection.execute(update(job).where(*mine, ~job.c.aborting).values(values))
+    if await fetch_value(database, select(job.c.id).where(*mine).limit(1)) is None:
+        return False
+    values = {"aborting": True, "error": gave_way().as_dict(), "ended_at": at}
+    await write_rows(database, update(job).where(*mine, ~job.c.aborting).values(values))
     return True

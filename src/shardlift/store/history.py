@@ -8,7 +8,7 @@ from sqlalchemy import delete, func, or_, select
 
 from shardlift.model import TaskStatus
 from shardlift.store.abandoned_history import IS_ROLLBACK
-from shardlift.store.database import Database
+from shardlift.store.database import Database, fetch_value
 from shardlift.store.tables import job, setting_change, task
 
 _AT_ONCE = 20  # tasks in one transaction: each has up to 13,000 sub-steps, and leases wait meanwhile
@@ -54,7 +54,6 @@ async def forget_before(database: Database, before: datetime) -> int:
 
 async def give_space_back(database: Database) -> None:
     """Shrink the database, unless a task runs: its journal would have to wait."""
-    async with database.read() as connection:
-        running = await connection.scalar(select(task.c.id).where(task.c.status == str(TaskStatus.RUNNING)).limit(1))
-    if running is None:
+    running = select(task.c.id).where(task.c.status == str(TaskStatus.RUNNING)).limit(1)
+    if await fetch_value(database, running) is None:
         await database.shrink()

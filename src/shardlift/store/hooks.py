@@ -14,9 +14,10 @@ from shardlift.errors import BusyError, EngineError, NotFoundError
 from shardlift.model import Access, Cluster, TrafficHook
 from shardlift.model.containers import advise_adoption
 from shardlift.store.codec import from_json, to_json
-from shardlift.store.database import Database
+from shardlift.store.database import Database, fetch_value
 from shardlift.store.encryption import Encryption, key_ids
-from shardlift.store.tables import cluster, setting_change, task
+from shardlift.store.store import find_running_task
+from shardlift.store.tables import cluster, setting_change
 from shardlift.text.printed import command
 
 TRAFFIC = "traffic"
@@ -32,8 +33,8 @@ class HookStore:
 
     async def read(self, cluster_id: str) -> TrafficHook | None:
         """Return the cluster's hook, or None. Raises EncryptionError if the master key does not decrypt it."""
-        async with self._database.read() as connection:
-            encrypted = await connection.scalar(select(cluster.c.traffic_hook_sealed).where(cluster.c.id == cluster_id))
+        query = select(cluster.c.traffic_hook_sealed).where(cluster.c.id == cluster_id)
+        encrypted = await fetch_value(self._database, query)
         return None if encrypted is None else from_json(TrafficHook, self._encryption.open(encrypted, _row(cluster_id)))
 
     async def write(self, cluster_id: str, hook: TrafficHook | None) -> tuple[str, ...]:
@@ -45,8 +46,7 @@ class HookStore:
             name = await connection.scalar(select(cluster.c.name).where(cluster.c.id == cluster_id))
             if name is None:
                 raise NotFoundError(f"cluster {cluster_id!r} not found", field="cluster", value=cluster_id)
-            running = select(task.c.id).where(task.c.cluster_id == cluster_id, task.c.status == "RUNNING")
-            if await connection.scalar(running) is not None:
+            if await find_running_task(connection, cluster_id) is not None:
                 raise BusyError(
                     f"the traffic hook of cluster {name} cannot be changed while a task is running",
                     field="cluster",

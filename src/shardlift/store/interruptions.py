@@ -10,7 +10,7 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 from shardlift.model import Wait
 from shardlift.model.interruption import FAILURE, KEPT_WAITS, Interruption
 from shardlift.store.codec import from_row
-from shardlift.store.database import Database
+from shardlift.store.database import Database, fetch_rows
 from shardlift.store.tables import interruption, step
 from shardlift.text.printed import printable
 
@@ -38,5 +38,4 @@ async def set_wait(connection: AsyncConnection, task_id: str, waits: Wait | None
 async def stored_interruptions(database: Database, task_id: str) -> tuple[Interruption, ...]:
     """Return them, the oldest first. A process of an earlier release neither adds nor ends one."""
     query = select(interruption).where(interruption.c.task_id == task_id).order_by(interruption.c.id)
-    async with database.read() as connection:
-        return tuple(from_row(Interruption, row) for row in await connection.execute(query))
+    return tuple(from_row(Interruption, row) for row in await fetch_rows(database, query))

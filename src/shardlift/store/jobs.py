@@ -25,11 +25,11 @@ from shardlift.store.codec import (
     wait_from,
     wait_to_text,
 )
-from shardlift.store.database import Database
+from shardlift.store.database import Database, fetch_rows, fetch_value, write_rows
 from shardlift.store.earlier_paths import move_routes
 from shardlift.store.journal import Journal
 from shardlift.store.leases import Lease
-from shardlift.store.store import busy, insert_task, require_available_in
+from shardlift.store.store import busy, find_running_task, insert_task, require_available_in
 from shardlift.store.tables import job, route, task
 from shardlift.store.turns import ACTIVE_JOB, DUE_JOBS, due_values
 from shardlift.text.printed import command
@@ -87,19 +87,16 @@ class JobStore:
         """Return the jobs of the leased cluster that can advance now (`DUE_JOBS`), oldest first."""
         due = DUE_JOBS.with_only_columns(job.c.id).where(job.c.cluster_id == lease.cluster_id)
         query, values = _JOBS.where(job.c.id.in_(due)).order_by(job.c.sequence), due_values(now, kinds, lease.owner)
-        async with self._database.read() as connection:
-            return tuple(map(_job_from, await connection.execute(query, values)))
+        return tuple(map(_job_from, await fetch_rows(self._database, query, values)))
 
     async def _selected(self, *where: ColumnElement[bool], limit: int | None = None) -> tuple[Job, ...]:
         query = _JOBS.where(*where).order_by(job.c.sequence.desc()).limit(limit)
-        async with self._database.read() as connection:
-            return tuple(map(_job_from, await connection.execute(query)))
+        return tuple(map(_job_from, await fetch_rows(self._database, query)))
 
     async def resume(self, job_id: str, *, reindex: bool = False) -> None:
         """Let the job try again at once. `reindex`: from now on, it may rebuild indices."""
         values = {"look_at": None} | ({"reindex": True} if reindex else {})
-        async with self._database.write() as connection:
-            await connection.execute(update(job).where(job.c.id == job_id).values(values))
+        await write_rows(self._database, update(job).where(job.c.id == job_id).values(values))
 
     async def abort(self, job_id: str, at: datetime) -> None:
         """Let the job begin nothing more. It ends at once, unless the runner must first undo something."""
@@ -108,9 +105,7 @@ class JobStore:
 
     async def take_over_routes(self) -> None:
         """Turn the upgrade paths that an older server has stored meanwhile into jobs."""
-        async with self._database.read() as connection:
-            found = await connection.scalar(select(route.c.id).limit(1))
-        if found is not None:
+        if await fetch_value(self._database, select(route.c.id).limit(1)) is not None:
             async with self._database.write() as connection:
                 await connection.run_sync(move_routes)
 
@@ -154,14 +149,10 @@ class JobJournal(Journal):
 
     async def end_job(self, job_id: str, status: JobStatus) -> None:
         values: dict[str, object] = {"status": status, "ended_at": self.lease.clock.now(), "rebuilds": [], **_NO_WAIT}
-        async with self._fenced() as connection:
-            running = (job.c.id == job_id, job.c.status == JobStatus.RUNNING)
-            await connection.execute(update(job).where(*running).values(values))
+        await self._write_rows(update(job).where(job.c.id == job_id, job.c.status == JobStatus.RUNNING).values(values))
 
     async def _change(self, job_id: str, **values: object) -> bool:
-        async with self._fenced() as connection:
-            done = await connection.execute(update(job).where(job.c.id == job_id, ACTIVE_JOB).values(values))
-        return done.rowcount == 1
+        return await self._write_rows(update(job).where(job.c.id == job_id, ACTIVE_JOB).values(values)) == 1
 
 
 async def abort_job(connection: AsyncConnection, job_id: str, at: datetime) -> None:
@@ -198,8 +189,7 @@ def occupied(kind: JobKind, cluster_id: str, name: str) -> BusyError:
 
 async def _insert(connection: AsyncConnection, new: Job) -> None:
     await require_available_in(connection, new.cluster_id)
-    running = select(task.c.id).where(task.c.cluster_id == new.cluster_id, task.c.status == TaskStatus.RUNNING)
-    if new.kind is not JobKind.UPGRADE and await connection.scalar(running) is not None:
+    if new.kind is not JobKind.UPGRADE and await find_running_task(connection, new.cluster_id) is not None:
         raise busy(new.cluster_id)
     rebuilds = [asdict(one) for one in new.rebuilds]
     values = to_row(job, new, request=request_to_json(new.request), rebuilds=rebuilds)

@@ -8,14 +8,14 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
 
-from sqlalchemy import Text, Update, bindparam, case, delete, func, insert, select, update
+from sqlalchemy import Executable, Insert, Text, Update, bindparam, case, delete, func, insert, select, update
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from shardlift.errors import FencedError
 from shardlift.model import Node, Policy, StepStatus, SubStep, TaskStatus, Wait
 from shardlift.model.task import cause_from
 from shardlift.store.codec import from_row, policy_from, wait_to_text
-from shardlift.store.database import Database
+from shardlift.store.database import Database, fetch_column, fetch_rows, fetch_value
 from shardlift.store.interruptions import add_failure, set_wait
 from shardlift.store.leases import Lease
 from shardlift.store.tables import UtcTime, cluster, node, recovery, setting_change, step, task
@@ -39,59 +39,34 @@ _REVISED = update(task).where(task.c.id == bindparam("of_task")).values(revision
 _CONTROL = select(task.c.aborting, task.c.paused, task.c.approved, task.c.rejected, task.c.policy).where(
     task.c.id == bindparam("of_task")
 )
-_STEP = update(step).where(
-    step.c.task_id == bindparam("of_task"), step.c.node == bindparam("of_node"), step.c.order == bindparam("of_order")
-)
 _REVISION = select(task.c.revision).where(task.c.id == bindparam("of_task")).scalar_subquery()
+_STEPS = update(step).where(step.c.task_id == bindparam("of_task")).values(revision=_REVISION)
+_STEP = _STEPS.where(step.c.node == bindparam("of_node"), step.c.order == bindparam("of_order"))
 _BEGUN = _STEP.values(
-    {
-        step.c.revision: _REVISION,
-        step.c.status: str(StepStatus.RUNNING),
-        step.c.begin: case(
-            (step.c.status == str(StepStatus.RUNNING), func.coalesce(step.c.begin, bindparam("at", type_=UtcTime))),
-            else_=bindparam("at", type_=UtcTime),
-        ),
-        step.c.attempts: step.c.attempts + 1,
-        step.c.progress: bindparam("new_progress"),
-    }
+    status=str(StepStatus.RUNNING),
+    begin=case(
+        (step.c.status == str(StepStatus.RUNNING), func.coalesce(step.c.begin, bindparam("at", type_=UtcTime))),
+        else_=bindparam("at", type_=UtcTime),
+    ),
+    attempts=step.c.attempts + 1,
+    progress=bindparam("new_progress"),
 )
-_REOPENED = (
-    update(step)
-    .where(
-        step.c.task_id == bindparam("of_task"),
-        step.c.node.in_(bindparam("of_nodes", expanding=True)),
-        (step.c.order <= bindparam("last")) | (step.c.status == str(StepStatus.RUNNING)),
-        step.c.status != str(StepStatus.WAITING),
-    )
-    .values({step.c.revision: _REVISION, step.c.status: str(StepStatus.WAITING), step.c.end: None, step.c.progress: {}})
+_RESET = _STEPS.values(status=str(StepStatus.WAITING), end=None, progress={})
+_REOPENED = _RESET.where(
+    step.c.node.in_(bindparam("of_nodes", expanding=True)),
+    (step.c.order <= bindparam("last")) | (step.c.status == str(StepStatus.RUNNING)),
+    step.c.status != str(StepStatus.WAITING),
 )
-_RETURNED = (
-    update(step)
-    .where(
-        step.c.task_id == bindparam("of_task"),
-        step.c.node == bindparam("of_node"),
-        step.c.status != str(StepStatus.FAILED),
-    )
-    .values(
-        {
-            step.c.revision: _REVISION,
-            step.c.status: str(StepStatus.WAITING),
-            step.c.begin: None,
-            step.c.end: None,
-            step.c.progress: {},
-        }
-    )
+_RETURNED = _RESET.values(begin=None).where(
+    step.c.node == bindparam("of_node"), step.c.status != str(StepStatus.FAILED)
 )
-_PROGRESS = _STEP.values({step.c.revision: _REVISION, step.c.progress: bindparam("new_progress")})
+_PROGRESS = _STEP.values(progress=bindparam("new_progress"))
 _ENDED = _STEP.values(
-    {
-        step.c.revision: _REVISION,
-        step.c.status: bindparam("new_status"),
-        step.c.desc: bindparam("new_desc", type_=Text),
-        step.c.evidence: bindparam("new_evidence"),
-        step.c.end: bindparam("at", type_=UtcTime),
-        step.c.progress: {},
-    }
+    status=bindparam("new_status"),
+    desc=bindparam("new_desc", type_=Text),
+    evidence=bindparam("new_evidence"),
+    end=bindparam("at", type_=UtcTime),
+    progress={},
 )
 
 
@@ -154,6 +129,11 @@ class Journal:
             yield connection
         self.lease.check()
 
+    async def _write_rows(self, statement: Executable) -> int:
+        """Run one statement under the lease, and return the number of affected rows."""
+        async with self._fenced() as connection:
+            return (await connection.execute(statement)).rowcount
+
     async def begin_step(
         self, task_id: str, name: str, order: int, at: datetime, *, kept: Mapping[str, object] | None = None
     ) -> None:
@@ -161,25 +141,21 @@ class Journal:
 
         `kept`: what stays of the progress of an interrupted run.
         """
-        await self._step(_BEGUN, task_id, name, order, at=at, new_progress=dict(kept or {}))
+        await self._update_steps(_BEGUN, task_id, of_node=name, of_order=order, at=at, new_progress=dict(kept or {}))
 
     async def reopen(self, task_id: str, names: Sequence[str], *, last: int) -> None:
         """Set these nodes' sub-steps up to order `last`, and any running one, back to WAITING.
 
         Start times, attempts and evidence stay, as with a retry.
         """
-        async with self._fenced() as connection:
-            await connection.execute(_REVISED, {"of_task": task_id})
-            await connection.execute(_REOPENED, {"of_task": task_id, "of_nodes": list(names), "last": last})
+        await self._update_steps(_REOPENED, task_id, of_nodes=list(names), last=last)
 
     async def returned(self, task_id: str, name: str) -> None:
         """Record that the node is as it was before the task. Only its failed sub-step stays, until a retry."""
-        async with self._fenced() as connection:
-            await connection.execute(_REVISED, {"of_task": task_id})
-            await connection.execute(_RETURNED, {"of_task": task_id, "of_node": name})
+        await self._update_steps(_RETURNED, task_id, of_node=name)
 
     async def progress(self, task_id: str, name: str, order: int, progress: Mapping[str, object]) -> None:
-        await self._step(_PROGRESS, task_id, name, order, new_progress=dict(progress))
+        await self._update_steps(_PROGRESS, task_id, of_node=name, of_order=order, new_progress=dict(progress))
 
     async def end_step(
         self,
@@ -204,8 +180,7 @@ class Journal:
     async def node_switched(self, node_id: str, image_id: str, zone: str | None) -> None:
         """Record the node's new image, and its new zone unless that is None."""
         values = {"image_id": image_id} | ({} if zone is None else {"zone": zone})
-        async with self._fenced() as connection:
-            await connection.execute(update(node).where(node.c.id == node_id).values(values))
+        await self._write_rows(update(node).where(node.c.id == node_id).values(values))
 
     async def node_moved(self, moved: Node, access: str | None) -> None:
         """Record the address of a node on its new host, and how to reach the cluster from now on."""
@@ -229,18 +204,7 @@ class Journal:
         `last_step`: node and evidence of the last sub-step. It becomes SUCCESS in the same transaction, not before.
         """
         async with self._fenced() as connection:
-            await connection.execute(
-                update(task)
-                .where(task.c.id == task_id)
-                .values(
-                    status=str(status),
-                    fail_message=message,
-                    ended_at=at,
-                    hold_until=None,
-                    waiting_for=None,
-                    revision=task.c.revision + 1,
-                )
-            )
+            await connection.execute(build_task_end(task_id, status, message, at))
             if status is TaskStatus.SUCCESS:  # the task has their sum, and nobody will continue it
                 await connection.execute(delete(recovery).where(recovery.c.task_id == task_id))
             if last_step is not None:
@@ -254,12 +218,10 @@ class Journal:
             await connection.execute(update(cluster).where(cluster.c.id == self.lease.cluster_id).values(values))
 
     async def control(self, task_id: str) -> Control:
-        async with self._database.read() as connection:
-            row = (await connection.execute(_CONTROL, {"of_task": task_id})).one_or_none()
-            if row is None:
-                raise FencedError(f"the task {task_id} and its cluster were deleted")
+        for row in await fetch_rows(self._database, _CONTROL, {"of_task": task_id}):
             rejected = row.rejected and not row.aborting  # an abort overtakes it
             return Control(row.aborting, row.paused, row.approved, policy_from(row.policy), rejected)
+        raise FencedError(f"the task {task_id} and its cluster were deleted")
 
     async def mark_active(self, task_id: str) -> None:
         """Record that the task works on a node again. Call this before you change anything."""
@@ -293,8 +255,7 @@ class Journal:
             setting_change.c.kind != SPARE,
             setting_change.c.ours != "",
         )
-        async with self._database.read() as connection:
-            return tuple(sorted(set((await connection.execute(query)).scalars())))
+        return tuple(sorted(set(await fetch_column(self._database, query))))
 
     async def add_recoveries(self, task_id: str, seen: Iterable[tuple[str, int]]) -> None:
         """Count the bytes of recoveries. If a key comes again with more bytes, the larger number replaces the smaller.
@@ -332,33 +293,22 @@ class Journal:
 
     async def add_change(self, task_id: str, kind: str, *, layer: str, key: str, before: str | None, ours: str) -> None:
         """Record a change. Call this before you make it, so that a crash cannot hide it."""
-        async with self._fenced() as connection:
-            await connection.execute(
-                insert(setting_change).values(
-                    cluster_id=self.lease.cluster_id,
-                    task_id=task_id,
-                    kind=kind,
-                    layer=layer,
-                    key=key,
-                    before=before,
-                    ours=ours,
-                    restored=False,
-                    note="",
-                )
-            )
+        await self._write_rows(self._build_change(task_id, kind, layer=layer, key=key, before=before, ours=ours))
+
+    def _build_change(self, task_id: str, kind: str, **values: object) -> Insert:
+        """Return the statement that adds a row to the undo log. By default, the change is not yet restored."""
+        row = insert(setting_change).values(cluster_id=self.lease.cluster_id, task_id=task_id, kind=kind)
+        return row.values({"layer": "", "key": "", "ours": "", "restored": False, "note": ""} | values)
 
     async def record_archived(self, task_id: str, layer: str, key: str, described: str) -> None:
         """Record an archived setting with its value, before you remove it. There is nothing to revert."""
-        values = {"cluster_id": self.lease.cluster_id, "task_id": task_id, "kind": _ARCHIVED, "layer": layer}
-        values |= {"key": key[:_KEY_MAX], "ours": "", "note": described}
-        async with self._fenced() as connection:
-            await connection.execute(insert(setting_change).values(**values, restored=True))
+        row = self._build_change(task_id, _ARCHIVED, layer=layer, key=key[:_KEY_MAX], note=described, restored=True)
+        await self._write_rows(row)
 
     async def archived(self, task_id: str) -> tuple[str, ...]:
         """Return what `record_archived` has recorded for this task."""
         of_task = (setting_change.c.task_id == task_id, setting_change.c.kind == _ARCHIVED)
-        async with self._database.read() as connection:
-            return tuple(sorted({*await connection.scalars(select(setting_change.c.note).where(*of_task))}))
+        return tuple(sorted(set(await fetch_column(self._database, select(setting_change.c.note).where(*of_task)))))
 
     async def open_changes(self) -> tuple[SettingChange, ...]:
         """Return the changes of all tasks of this cluster that we must still revert, in the order to revert them."""
@@ -367,8 +317,7 @@ class Journal:
             .where(setting_change.c.cluster_id == self.lease.cluster_id, setting_change.c.restored.is_(False))
             .order_by(setting_change.c.id.desc())
         )
-        async with self._database.read() as connection:
-            return tuple(from_row(SettingChange, row) for row in await connection.execute(query))
+        return tuple(from_row(SettingChange, row) for row in await fetch_rows(self._database, query))
 
     async def but_for_canary(self, changes: Sequence[SettingChange]) -> tuple[SettingChange, ...]:
         """Return the changes without those that keep shards and clients away from a rejected canary."""
@@ -376,53 +325,49 @@ class Journal:
             return ()
         query = select(setting_change.c.id).join(task, task.c.id == setting_change.c.task_id)
         query = query.where(setting_change.c.id.in_([change.id for change in changes]), KEEPS_CANARY_OUT)
-        async with self._database.read() as connection:
-            staying = set(await connection.scalars(query))
+        staying = set(await fetch_column(self._database, query))
         return tuple(change for change in changes if change.id not in staying)
 
     async def addresses(self) -> frozenset[str]:
         """Return the addresses of all nodes of all clusters."""
-        async with self._database.read() as connection:
-            return frozenset((await connection.execute(select(node.c.address))).scalars())
+        return frozenset(await fetch_column(self._database, select(node.c.address)))
 
     async def change_restored(self, change_id: int, note: str) -> None:
-        async with self._fenced() as connection:
-            await connection.execute(
-                update(setting_change).where(setting_change.c.id == change_id).values(restored=True, note=note)
-            )
+        await self._write_rows(
+            update(setting_change).where(setting_change.c.id == change_id).values(restored=True, note=note)
+        )
 
     async def change_ours(self, change_id: int, ours: str) -> None:
         """Record our new value of a changed key. Call this before you set it."""
-        async with self._fenced() as connection:
-            await connection.execute(update(setting_change).where(setting_change.c.id == change_id).values(ours=ours))
+        await self._write_rows(update(setting_change).where(setting_change.c.id == change_id).values(ours=ours))
 
     async def change_before(self, change_id: int, before: str) -> None:
         """Record a new value for the later revert."""
-        async with self._fenced() as connection:
-            await connection.execute(
-                update(setting_change).where(setting_change.c.id == change_id).values(before=before)
-            )
+        await self._write_rows(update(setting_change).where(setting_change.c.id == change_id).values(before=before))
 
     async def disputed(self, task_id: str, key: str) -> bool:
         """Return whether a note says that another client changed the key while the task used it."""
         query = select(setting_change.c.id).where(
             setting_change.c.task_id == task_id, setting_change.c.key == key, setting_change.c.note != ""
         )
-        async with self._database.read() as connection:
-            return (await connection.execute(query)).first() is not None
+        return await fetch_value(self._database, query) is not None
 
-    async def _step(self, change: Update, task_id: str, name: str, order: int, **values: Any) -> None:
+    async def _update_steps(self, change: Update, task_id: str, **values: Any) -> None:
         async with self._fenced() as connection:
-            row = {"of_task": task_id, "of_node": name, "of_order": order}
             await connection.execute(_REVISED, {"of_task": task_id})
-            await connection.execute(change, row | values)
+            await connection.execute(change, {"of_task": task_id} | values)
+
+
+def build_task_end(task_id: str | None, status: TaskStatus, message: str | None, at: datetime) -> Update:
+    """Return the statement that ends a task and its wait."""
+    ended = update(task).where(task.c.id == task_id).values(status=str(status), fail_message=message, ended_at=at)
+    return ended.values(hold_until=None, waiting_for=None, revision=task.c.revision + 1)
 
 
 async def changes_of(database: Database, task_id: str) -> tuple[tuple[SettingChange, bool], ...]:
     """Return the undo log of a task, oldest first, and for each change whether Shardlift has reverted it."""
     query = select(setting_change).where(setting_change.c.task_id == task_id).order_by(setting_change.c.id)
-    async with database.read() as connection:
-        return tuple((from_row(SettingChange, row), bool(row.restored)) for row in await connection.execute(query))
+    return tuple((from_row(SettingChange, row), bool(row.restored)) for row in await fetch_rows(database, query))
 
 
 async def held_settings(database: Database) -> tuple[tuple[str, str, str], ...]:
@@ -430,5 +375,4 @@ async def held_settings(database: Database) -> tuple[tuple[str, str, str], ...]:
     query = select(setting_change.c.cluster_id, setting_change.c.task_id, setting_change.c.key).where(
         setting_change.c.restored.is_(False), setting_change.c.key != "", setting_change.c.kind != SPARE
     )
-    async with database.read() as connection:
-        return tuple((row.cluster_id, row.task_id, row.key) for row in await connection.execute(query))
+    return tuple((row.cluster_id, row.task_id, row.key) for row in await fetch_rows(database, query))

@@ -22,15 +22,16 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 
 from shardlift.errors import NotFoundError, UsageError
 from shardlift.store.codec import from_row
-from shardlift.store.database import Database
+from shardlift.store.database import Database, fetch_rows, fetch_value, write_rows
 from shardlift.store.encryption import Encryption, key_ids
 from shardlift.store.hooks import reencrypt_clusters
 from shardlift.store.snapshot_objects import reencrypt_snapshot_objects
 from shardlift.store.store import insert_project
-from shardlift.store.tables import access_key, agency, project
+from shardlift.store.tables import access_key, agency, filter_project, project
 
 _PROJECT_KEYS_MAX = 50
 _PROJECT_AGENCIES_MAX = 100
+_KEYS = select(access_key, project.c.name.label("project")).join(project)
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,8 +98,7 @@ class KeyStore:
     async def check(self) -> int:
         """Decrypt every secret once, to find a wrong master key at the start. Returns the number of keys."""
         await self.prepare()
-        async with self.database.read() as connection:
-            rows = (await connection.execute(select(access_key))).all()
+        rows = await fetch_rows(self.database, select(access_key))
         for row in rows:
             self._secrets(row)
         return len(rows)
@@ -195,11 +195,8 @@ class KeyStore:
 
     async def list(self, project_id: str | None) -> tuple[KeyRow, ...]:
         """Return the keys of one project, or of all, oldest first."""
-        query = select(access_key, project.c.name.label("project")).join(project).order_by(access_key.c.created_at)
-        if project_id is not None:
-            query = query.where(access_key.c.project_id == project_id)
-        async with self.database.read() as connection:
-            return tuple(_key_row(row) for row in await connection.execute(query))
+        query = _KEYS.where(*filter_project(access_key, project_id)).order_by(access_key.c.created_at)
+        return tuple(from_row(KeyRow, row) for row in await fetch_rows(self.database, query))
 
     async def rotate(self, new: NewSecrets, until: datetime, at: datetime, project_id: str | None) -> KeyRow:
         """Give the key `new.ak` new secrets. The old ones stay valid until `until`. Even older ones end now."""
@@ -218,12 +215,12 @@ class KeyStore:
                     previous_until=until if overlaps else None,
                 )
             )
-            return _key_row(await _one(connection, new.ak, project_id))
+            return from_row(KeyRow, await _one(connection, new.ak, project_id))
 
     async def revoke(self, ak: str, project_id: str | None, *, last: bool) -> KeyRow:
         """Delete the key and its secrets. Deletes a project's last key only if `last` is true."""
         async with self.database.write() as connection:
-            row = _key_row(await _one(connection, ak, project_id))
+            row = from_row(KeyRow, await _one(connection, ak, project_id))
             if not last and await _count(connection, access_key, row.project_id) == 1:
                 raise UsageError(
                     f"{ak} is the last key of project {row.project}, and its API cannot be used without a key",
@@ -236,14 +233,12 @@ class KeyStore:
 
     async def owner(self, ak: str) -> str | None:
         """Return the id of the key's project, or None if there is no such key."""
-        async with self.database.read() as connection:
-            return await connection.scalar(select(access_key.c.project_id).where(access_key.c.ak == ak))
+        return await fetch_value(self.database, select(access_key.c.project_id).where(access_key.c.ak == ak))
 
     async def find(self, ak: str) -> Key | None:
         """Return the key with its decrypted secrets. Raises EncryptionError if that fails."""
-        async with self.database.read() as connection:
-            row = (await connection.execute(select(access_key).where(access_key.c.ak == ak))).one_or_none()
-        return None if row is None else self._secrets(row)
+        rows = await fetch_rows(self.database, select(access_key).where(access_key.c.ak == ak))
+        return self._secrets(rows[0]) if rows else None
 
     async def find_token(self, token: str, at: datetime) -> tuple[Key, datetime | None] | None:
         """Return the key, without secrets, of a token that counts at `at`, and when the token ends (None: never)."""
@@ -264,18 +259,12 @@ class KeyStore:
     async def used(self, ak: str, at: datetime, every: timedelta) -> None:
         """Record that someone used the key, at most once per `every`."""
         stale = or_(access_key.c.last_used_at.is_(None), access_key.c.last_used_at <= at - every)
-        async with self.database.write() as connection:
-            await connection.execute(update(access_key).where(access_key.c.ak == ak, stale).values(last_used_at=at))
+        await write_rows(self.database, update(access_key).where(access_key.c.ak == ak, stale).values(last_used_at=at))
 
     async def forget_expired(self, at: datetime) -> None:
         """Delete old secrets that are no longer valid."""
-        over = access_key.c.previous_until <= at
-        async with self.database.write() as connection:
-            await connection.execute(
-                update(access_key)
-                .where(over)
-                .values(previous_secret=None, previous_token_sha256=None, previous_until=None)
-            )
+        cleared = update(access_key).values(previous_secret=None, previous_token_sha256=None, previous_until=None)
+        await write_rows(self.database, cleared.where(access_key.c.previous_until <= at))
 
     def _encrypted(self, ak: str, sk: str, *, viewer: bool) -> str:
         return self.encryption.encrypt(f"{secrets.token_hex(20)} {sk}" if viewer else sk, _row(ak))
@@ -285,18 +274,9 @@ class KeyStore:
         return stored.rpartition(" ")[2] if row.viewer else stored
 
     def _secrets(self, row: Row[Any]) -> Key:
-        previous = row.previous_secret
-        return Key(
-            row.ak,
-            row.project_id,
-            self._opened(row, row.secret),
-            None if previous is None else self._opened(row, previous),
-            row.previous_until,
-            row.token_sha256,
-            row.previous_token_sha256,
-            row.administrator,
-            row.viewer,
-        )
+        sk = self._opened(row, row.secret)
+        previous_sk = None if row.previous_secret is None else self._opened(row, row.previous_secret)
+        return from_row(Key, row, sk=sk, previous_sk=previous_sk)
 
     # agencies
 
@@ -324,21 +304,17 @@ class KeyStore:
     async def agencies(self, project_id: str) -> dict[str, tuple[tuple[str, ...], datetime]]:
         """Return (actions, time of creation) by name, sorted by name."""
         query = select(agency).where(agency.c.project_id == project_id).order_by(agency.c.name)
-        async with self.database.read() as connection:
-            return {row.name: (tuple(row.actions), row.created_at) for row in await connection.execute(query)}
+        return {row.name: (tuple(row.actions), row.created_at) for row in await fetch_rows(self.database, query)}
 
     async def remove_agency(self, project_id: str, name: str) -> None:
-        async with self.database.write() as connection:
-            done = await connection.execute(
-                delete(agency).where(agency.c.project_id == project_id, agency.c.name == name)
+        statement = delete(agency).where(agency.c.project_id == project_id, agency.c.name == name)
+        if await write_rows(self.database, statement) != 1:
+            raise NotFoundError(
+                f"agency {name!r} not found",
+                field="name",
+                value=name,
+                remedy="`shardlift agency list` lists all agencies",
             )
-            if done.rowcount != 1:
-                raise NotFoundError(
-                    f"agency {name!r} not found",
-                    field="name",
-                    value=name,
-                    remedy="`shardlift agency list` lists all agencies",
-                )
 
 
 def token_digest(token: str) -> str:
@@ -362,14 +338,8 @@ async def _count(connection: AsyncConnection, table: Any, project_id: str) -> in
 
 
 async def _one(connection: AsyncConnection, ak: str, project_id: str | None) -> Row[Any]:
-    query = select(access_key, project.c.name.label("project")).join(project).where(access_key.c.ak == ak)
-    if project_id is not None:
-        query = query.where(access_key.c.project_id == project_id)
+    query = _KEYS.where(access_key.c.ak == ak, *filter_project(access_key, project_id))
     row = (await connection.execute(query)).one_or_none()
     if row is None:
         raise NotFoundError(f"key {ak!r} not found", field="ak", value=ak, remedy="`shardlift key list` lists all keys")
     return row
-
-
-def _key_row(row: Row[Any]) -> KeyRow:
-    return from_row(KeyRow, row)

@@ -10,7 +10,7 @@ from typing import Any
 from sqlalchemy import delete, insert, select, update
 
 from shardlift.store.codec import from_row
-from shardlift.store.database import Database
+from shardlift.store.database import Database, fetch_rows, write_rows
 from shardlift.store.tables import notice
 
 
@@ -42,23 +42,18 @@ class NoticeStore:
     async def known(self, task_ids: list[str]) -> set[tuple[str, str]]:
         """Return task and event of the messages about these tasks."""
         query = select(notice.c.task_id, notice.c.event).where(notice.c.task_id.in_(task_ids))
-        async with self._database.read() as connection:
-            return {(row.task_id, row.event) for row in await connection.execute(query)}
+        return {(row.task_id, row.event) for row in await fetch_rows(self._database, query)}
 
     async def due(self, now: datetime, channel: str) -> list[NoticeRow]:
         """Return the messages to send now to this channel, oldest first."""
         due = (notice.c.next_at <= now, notice.c.channel == channel)
         query = select(notice).where(*due).order_by(notice.c.created_at).limit(100)
-        async with self._database.read() as connection:
-            return [from_row(NoticeRow, row) for row in await connection.execute(query)]
+        return [from_row(NoticeRow, row) for row in await fetch_rows(self._database, query)]
 
     async def tried(self, row: NoticeRow, next_at: datetime | None) -> None:
         """Record an attempt. `next_at`: None if it was the last one."""
         same = (notice.c.task_id == row.task_id, notice.c.event == row.event, notice.c.channel == row.channel)
-        async with self._database.write() as connection:
-            values = {"attempts": row.attempts + 1, "next_at": next_at}
-            await connection.execute(update(notice).where(*same).values(values))
+        await write_rows(self._database, update(notice).where(*same).values(attempts=row.attempts + 1, next_at=next_at))
 
     async def forget(self, before: datetime) -> None:
-        async with self._database.write() as connection:
-            await connection.execute(delete(notice).where(notice.c.created_at < before))
+        await write_rows(self._database, delete(notice).where(notice.c.created_at < before))

@@ -6,15 +6,15 @@ import re
 from collections.abc import Sequence
 from typing import Any
 
-from sqlalchemy import ColumnElement, Row, select
+from sqlalchemy import Row, select
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from shardlift.errors import NotFoundError, UsageError
 from shardlift.model import TaskStatus
 from shardlift.model.task import NEW_IMAGE
 from shardlift.model.values.names import did_you_mean
-from shardlift.store.database import Database
-from shardlift.store.tables import cluster, task
+from shardlift.store.database import Database, fetch_column
+from shardlift.store.tables import cluster, filter_project, task
 from shardlift.text.printed import command, named
 
 _START = re.compile(r"[0-9a-f-]{4,36}")  # as in git, fewer characters would often be a slip of the hand
@@ -31,7 +31,7 @@ async def task_id_of(database: Database, ref: str, project_id: str | None, *, un
     start = ref.lower().replace("_", "-")
     async with database.read() as connection:
         is_named = (cluster.c.name == ref) | (cluster.c.id == start)
-        query = select(cluster.c.id, cluster.c.name).where(is_named, *_within(cluster.c.project_id, project_id))
+        query = select(cluster.c.id, cluster.c.name).where(is_named, *filter_project(cluster, project_id))
         clusters = (await connection.execute(query.order_by(cluster.c.id).limit(_SHOWN_MAX))).all()
         meanings = [(one.name, await _task_of(connection, one.id, unfinished=unfinished)) for one in clusters]
         if len(meanings) > 1:
@@ -44,7 +44,7 @@ async def task_id_of(database: Database, ref: str, project_id: str | None, *, un
             )
         if _START.fullmatch(start):
             begun = select(cluster.c.name, task.c.id).join_from(task, cluster).where(task.c.id.startswith(start))
-            begun = begun.where(*_within(task.c.project_id, project_id)).order_by(task.c.sequence.desc())
+            begun = begun.where(*filter_project(task, project_id)).order_by(task.c.sequence.desc())
             meanings += [(row.name, row.id) for row in await connection.execute(begun.limit(_SHOWN_MAX))]
     found = {task_id: name for name, task_id in meanings if task_id is not None}
     if len(found) > 1:
@@ -64,13 +64,8 @@ async def task_id_of(database: Database, ref: str, project_id: str | None, *, un
 
 async def suggestion(database: Database, ref: str, project_id: str | None) -> str:
     """Return a question that names the project's clusters with a similar name. Empty if there is none."""
-    query = select(cluster.c.name).distinct().where(*_within(cluster.c.project_id, project_id))
-    async with database.read() as connection:
-        return did_you_mean(ref, list(await connection.scalars(query))).rstrip()
-
-
-def _within(column: ColumnElement[str], project_id: str | None) -> list[ColumnElement[bool]]:
-    return [] if project_id is None else [column == project_id]
+    query = select(cluster.c.name).distinct().where(*filter_project(cluster, project_id))
+    return did_you_mean(ref, await fetch_column(database, query)).rstrip()
 
 
 async def _task_of(connection: AsyncConnection, cluster_id: str, *, unfinished: bool) -> str | None:

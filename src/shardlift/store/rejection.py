@@ -5,7 +5,7 @@ from __future__ import annotations
 from sqlalchemy import ColumnElement, select, update
 
 from shardlift.model import StepStatus, SubStep, Task, TaskStatus
-from shardlift.store.database import Database
+from shardlift.store.database import Database, write_rows
 from shardlift.store.interruptions import add_failure, set_wait
 from shardlift.store.tables import node, setting_change, step, task
 from shardlift.store.way_back import WayBackJournal, insert_way_back
@@ -24,8 +24,7 @@ async def request_rejection(database: Database, task_id: str) -> bool:
     waits = select(step.c.node).where(step.c.task_id == task_id, step.c.status == str(StepStatus.RUNNING)).exists()
     rejected = update(task).where(*_runs(task_id), ~task.c.approved, waits)
     rejected = rejected.values(rejected=True, revision=task.c.revision + 1, **goes_on)
-    async with database.write() as connection:
-        return (await connection.execute(rejected)).rowcount == 1
+    return await write_rows(database, rejected) == 1
 
 
 class RejectionJournal(WayBackJournal):

@@ -9,7 +9,7 @@ from datetime import datetime
 from sqlalchemy import ColumnElement, and_, delete, func, insert, or_, select, true, update
 
 from shardlift.store.codec import from_row, to_row
-from shardlift.store.database import Database
+from shardlift.store.database import Database, fetch_rows, write_rows
 from shardlift.store.tables import access_key, session
 
 
@@ -104,26 +104,21 @@ class SessionStore:
             .outerjoin(access_key, counts)
             .where(wanted, session.c.until > now, or_(session.c.key_sha256 == "", access_key.c.ak.is_not(None)))
         )
-        async with self._database.read() as connection:
-            return [from_row(SessionRow, row) for row in await connection.execute(query)]
+        return [from_row(SessionRow, row) for row in await fetch_rows(self._database, query)]
 
     async def prolong(self, token_sha256: str, until: datetime) -> None:
-        async with self._database.write() as connection:
-            await connection.execute(update(session).where(session.c.token_sha256 == token_sha256).values(until=until))
+        statement = update(session).where(session.c.token_sha256 == token_sha256).values(until=until)
+        await write_rows(self._database, statement)
 
     async def remove_all(self, kinds: Collection[str], whose: Whose | None, link_sha256: str | None = None) -> None:
         """Delete the rows of these kinds, or only this link and its sessions. `whose` None: anybody's."""
         of_link = or_(session.c.token_sha256 == link_sha256, session.c.link_sha256 == link_sha256)
-        async with self._database.write() as connection:
-            await connection.execute(
-                delete(session).where(_of_kinds(kinds, whose), true() if link_sha256 is None else of_link)
-            )
+        statement = delete(session).where(_of_kinds(kinds, whose), true() if link_sha256 is None else of_link)
+        await write_rows(self._database, statement)
 
     async def remove(self, token_sha256: str) -> bool:
         """Delete the row, and return whether it was there. Of two requests at once, only one gets True."""
-        async with self._database.write() as connection:
-            done = await connection.execute(delete(session).where(session.c.token_sha256 == token_sha256))
-            return done.rowcount == 1
+        return await write_rows(self._database, delete(session).where(session.c.token_sha256 == token_sha256)) == 1
 
 
 def _of_kinds(kinds: Collection[str], whose: Whose | None) -> ColumnElement[bool]:

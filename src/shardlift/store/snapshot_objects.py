@@ -19,7 +19,7 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 from shardlift.model import Cluster
 from shardlift.model.cluster_objects import ClusterObjects
 from shardlift.store.codec import from_json, to_json
-from shardlift.store.database import Database
+from shardlift.store.database import Database, fetch_value, write_rows
 from shardlift.store.encryption import Encryption, EncryptionError, key_ids
 from shardlift.store.tables import snapshot_objects as table
 
@@ -51,16 +51,14 @@ class SnapshotObjectStore:
 
     async def load(self, project_id: str, uuid: str) -> ClusterObjects | None:
         """Return None if nothing was saved. Raises EncryptionError if the master key cannot decrypt it."""
-        async with self._database.read() as connection:
-            encrypted = await connection.scalar(select(table.c.encrypted).where(_is(project_id, uuid)))
+        encrypted = await fetch_value(self._database, select(table.c.encrypted).where(_is(project_id, uuid)))
         if encrypted is None:
             return None
         packed = self._encryption.open(encrypted, _row(project_id, uuid))
         return from_json(ClusterObjects, zlib.decompress(base64.b64decode(packed)).decode())
 
     async def delete(self, project_id: str, uuid: str) -> None:
-        async with self._database.write() as connection:
-            await connection.execute(delete(table).where(_is(project_id, uuid)))
+        await write_rows(self._database, delete(table).where(_is(project_id, uuid)))
 
 
 async def reencrypt_snapshot_objects(connection: AsyncConnection, encryption: Encryption) -> None:

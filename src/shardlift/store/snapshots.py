@@ -9,7 +9,7 @@ from datetime import datetime
 from sqlalchemy import delete, insert, select, update
 
 from shardlift.model import SnapshotSettings
-from shardlift.store.database import Database
+from shardlift.store.database import Database, fetch_rows, write_rows
 from shardlift.store.tables import cluster, in_site, snapshot_note
 
 
@@ -41,8 +41,7 @@ class SnapshotStore:
         values: dict[str, object] = {"snapshot_settings": asdict(settings)}
         if until is not None:
             values["snapshots_until"] = until
-        async with self._database.write() as connection:
-            await connection.execute(update(cluster).where(cluster.c.id == cluster_id).values(values))
+        await write_rows(self._database, update(cluster).where(cluster.c.id == cluster_id).values(values))
 
     async def enable(self, cluster_id: str) -> None:
         """Turn the snapshot function on, and leave all other settings as they are."""
@@ -55,16 +54,15 @@ class SnapshotStore:
 
     async def taken(self, cluster_id: str, until: datetime) -> None:
         """Record that Shardlift has taken all automatic snapshots due before `until`."""
-        async with self._database.write() as connection:
-            await connection.execute(update(cluster).where(cluster.c.id == cluster_id).values(snapshots_until=until))
+        statement = update(cluster).where(cluster.c.id == cluster_id).values(snapshots_until=until)
+        await write_rows(self._database, statement)
 
     async def automatic(self, site: str | None = None) -> tuple[AutomaticSnapshots, ...]:
         """Return all clusters whose automatic snapshots are on. `site`: only those of this site."""
         query = select(cluster.c.id, cluster.c.snapshot_settings, cluster.c.snapshots_until).where(
             cluster.c.snapshots_until.is_not(None), in_site(site)
         )
-        async with self._database.read() as connection:
-            rows = (await connection.execute(query)).all()
+        rows = await fetch_rows(self._database, query)
         found = [
             AutomaticSnapshots(row.id, SnapshotSettings(**row.snapshot_settings), row.snapshots_until) for row in rows
         ]
@@ -73,8 +71,7 @@ class SnapshotStore:
     async def notes(self, cluster_id: str) -> dict[str, Note]:
         """Return the notes on a cluster's snapshots, by the snapshot's name."""
         query = select(snapshot_note).where(snapshot_note.c.cluster_id == cluster_id)
-        async with self._database.read() as connection:
-            return {row.name: Note(row.description, row.automatic) for row in await connection.execute(query)}
+        return {row.name: Note(row.description, row.automatic) for row in await fetch_rows(self._database, query)}
 
     async def write_note(self, cluster_id: str, name: str, note: Note, others: Collection[str]) -> None:
         """Store a note. Removes notes on snapshots that are not among `others`, because these no longer exist."""

@@ -8,7 +8,7 @@ from dataclasses import replace
 from datetime import datetime
 from typing import Any
 
-from sqlalchemy import ColumnElement, Row, ScalarSelect, bindparam, delete, func, insert, select, update
+from sqlalchemy import ColumnElement, Row, ScalarSelect, Update, bindparam, delete, func, insert, select, update
 from sqlalchemy.exc import IntegrityError
 from sqlalchemy.ext.asyncio import AsyncConnection
 
@@ -38,9 +38,9 @@ from shardlift.store.codec import (
     wait_to_text,
     with_text_of,
 )
-from shardlift.store.database import Database
+from shardlift.store.database import Database, fetch_column, fetch_rows, fetch_value, write_rows
 from shardlift.store.history import give_space_back
-from shardlift.store.tables import cluster, job, node, project, setting_change, step, task
+from shardlift.store.tables import cluster, filter_project, job, node, project, setting_change, step, task
 from shardlift.store.task_reader import TaskReader, whole
 from shardlift.store.turns import ACTIVE_JOB, SPARE, TURNS, turn_time
 from shardlift.text.printed import command
@@ -113,9 +113,8 @@ class Store:
 
     async def projects(self) -> tuple[tuple[str, str], ...]:
         """Return (id, name) of each project, oldest first."""
-        async with self.database.read() as connection:
-            rows = await connection.execute(select(project.c.id, project.c.name).order_by(project.c.created_at))
-            return tuple((row.id, row.name) for row in rows)
+        rows = await fetch_rows(self.database, select(project.c.id, project.c.name).order_by(project.c.created_at))
+        return tuple((row.id, row.name) for row in rows)
 
     # clusters
 
@@ -149,8 +148,7 @@ class Store:
     async def replace_cluster(self, new: Cluster) -> None:
         """Write a known cluster and its nodes anew. Raises BusyError while a task runs on it."""
         async with self.database.write() as connection:
-            running = select(task.c.id).where(task.c.cluster_id == new.id, task.c.status == str(TaskStatus.RUNNING))
-            if await connection.scalar(running) is not None:
+            if await find_running_task(connection, new.id) is not None:
                 raise busy(new.id)
             kept = {"traffic_hook", "snapshot_settings", "kept"}
             values = to_row(cluster, new, version=str(new.version))
@@ -163,14 +161,13 @@ class Store:
     async def is_leased(self, cluster_id: str, now: datetime) -> bool:
         """Return whether a process has the cluster lease, by the wall clock. Only a claim is sure."""
         query = select(cluster.c.lease_until).where(cluster.c.id == cluster_id)
-        async with self.database.read() as connection:
-            return (await connection.scalar(query) or 0) > now.timestamp()
+        return (await fetch_value(self.database, query) or 0) > now.timestamp()
 
     async def clusters(
         self, project_id: str | None, start: int = 1, limit: int | None = None
     ) -> tuple[int, tuple[Cluster, ...]]:
         """Return the number of all, and those from the 1-based `start` on, newest first."""
-        where: list[ColumnElement[bool]] = [] if project_id is None else [cluster.c.project_id == project_id]
+        where = filter_project(cluster, project_id)
         async with self.database.read() as connection:
             total = await connection.scalar(select(func.count()).select_from(cluster).where(*where))
             query = select(cluster).where(*where).order_by(cluster.c.created_at.desc(), cluster.c.id)
@@ -179,9 +176,7 @@ class Store:
 
     async def cluster(self, ref: str, project_id: str | None = None) -> Cluster:
         """Return the cluster by id, or by name if that is unique. Clusters of other projects count as missing."""
-        where: list[ColumnElement[bool]] = [(cluster.c.id == ref.lower()) | (cluster.c.name == ref)]
-        if project_id is not None:
-            where.append(cluster.c.project_id == project_id)
+        where = [(cluster.c.id == ref.lower()) | (cluster.c.name == ref), *filter_project(cluster, project_id)]
         async with self.database.read() as connection:
             rows = (await connection.execute(select(cluster).where(*where).limit(2))).all()
             exact = [row for row in rows if row.id == ref.lower()]
@@ -192,28 +187,23 @@ class Store:
             return (await _with_nodes(connection, exact or rows))[0]
 
     async def remove_cluster(self, cluster_id: str) -> None:
-        async with self.database.write() as connection:
-            await connection.execute(delete(cluster).where(cluster.c.id == cluster_id))
+        await write_rows(self.database, delete(cluster).where(cluster.c.id == cluster_id))
         await give_space_back(self.database)
 
     async def addresses(self) -> frozenset[str]:
         """Return the addresses of all nodes of all clusters."""
-        async with self.database.read() as connection:
-            return frozenset((await connection.execute(select(node.c.address))).scalars())
+        return frozenset(await fetch_column(self.database, select(node.c.address)))
 
     async def zones(self, project_id: str) -> frozenset[str]:
         """Return the zones that nodes of the project's clusters are in."""
         query = select(node.c.zone).distinct().join(cluster).where(cluster.c.project_id == project_id)
-        async with self.database.read() as connection:
-            return frozenset((await connection.execute(query)).scalars())
+        return frozenset(await fetch_column(self.database, query))
 
     async def spares(self, cluster_id: str) -> tuple[Node, ...]:
         """Return the spare nodes that exist, or may exist: a row is older than its node, and outlives it."""
         open_rows = (setting_change.c.cluster_id == cluster_id, setting_change.c.restored.is_(False))
         query = select(setting_change.c.ours).where(*open_rows, setting_change.c.kind == SPARE)
-        async with self.database.read() as connection:
-            rows = await connection.execute(query.order_by(setting_change.c.id))
-            return tuple(spare_from(row.ours) for row in rows)
+        return tuple(map(spare_from, await fetch_column(self.database, query.order_by(setting_change.c.id))))
 
     # tasks
 
@@ -282,10 +272,7 @@ class Store:
 
     async def task(self, task_id: str, project_id: str | None = None) -> Task:
         """Return the task. Raises the same NotFoundError for a missing task and for one of another project."""
-        where = [task.c.id == task_id]
-        if project_id is not None:
-            where.append(task.c.project_id == project_id)
-        for found in await self._selected(*where):
+        for found in await self._selected(task.c.id == task_id, *filter_project(task, project_id)):
             return found
         raise NotFoundError(
             f"task {task_id!r} not found",
@@ -353,13 +340,13 @@ class Store:
         if paused is not None:
             # The old reason to wait may be wrong now. The executor checks the policy again when the task continues.
             values |= {"paused": paused, "hold_until": None, "waiting_for": None}
-        async with self.database.write() as connection:
-            await connection.execute(
-                update(task)
-                .where(task.c.id == task_id, task.c.status == str(TaskStatus.RUNNING), task.c.aborting.is_(False))
-                .where(*([task.c.rejected.is_(False)] if approved else []))
-                .values(values | {"revision": task.c.revision + 1})
-            )
+        await write_rows(
+            self.database,
+            update(task)
+            .where(task.c.id == task_id, task.c.status == str(TaskStatus.RUNNING), task.c.aborting.is_(False))
+            .where(*([task.c.rejected.is_(False)] if approved else []))
+            .values(values | {"revision": task.c.revision + 1}),
+        )
 
     async def places(self, project_ids: Iterable[str], now: datetime) -> dict[str, int]:
         """Return the place of each task that waits for its turn in these projects. 1 is the first of its project.
@@ -367,8 +354,7 @@ class Store:
         Tasks that a process works on have places, too, but the result omits them.
         """
         query = select(TURNS.c.task_id, TURNS.c.place).where(TURNS.c.project_id.in_(project_ids), ~TURNS.c.begun)
-        async with self.database.read() as connection:
-            return {row.task_id: row.place for row in await connection.execute(query, turn_time(now))}
+        return {row.task_id: row.place for row in await fetch_rows(self.database, query, turn_time(now))}
 
     async def request_abort(self, task_id: str, status: TaskStatus, summary: str) -> bool:
         """Abort a task: a RUNNING one at the next safe point, a FAILED one at once, with this `status`.
@@ -461,14 +447,12 @@ _REMOVING = "it is being deleted"
 
 async def set_access(database: Database, cluster_id: str, access: str) -> None:
     """Store how to reach an adopted cluster."""
-    async with database.write() as connection:
-        await connection.execute(update(cluster).where(cluster.c.id == cluster_id).values(access=access))
+    await write_rows(database, update(cluster).where(cluster.c.id == cluster_id).values(access=access))
 
 
 async def set_created(database: Database, cluster_id: str, at: datetime) -> None:
     """Make the cluster available."""
-    async with database.write() as connection:
-        await _set_status(connection, cluster_id, ClusterStatus.AVAILABLE, None, at)
+    await write_rows(database, _build_status_update(cluster_id, ClusterStatus.AVAILABLE, None, at))
 
 
 async def require_idle(database: Database, found: Cluster) -> None:
@@ -484,7 +468,7 @@ async def begin_removal(database: Database, found: Cluster, at: datetime) -> Non
     """
     async with database.write() as connection:
         await _require_idle(connection, found)
-        await _set_status(connection, found.id, ClusterStatus.UNAVAILABLE, _REMOVING, at)
+        await connection.execute(_build_status_update(found.id, ClusterStatus.UNAVAILABLE, _REMOVING, at))
 
 
 def require_available(name: str, status: ClusterStatus) -> None:
@@ -519,9 +503,14 @@ async def require_available_in(connection: AsyncConnection, cluster_id: str | Sc
         require_available(row.name, ClusterStatus(row.status))
 
 
+async def find_running_task(connection: AsyncConnection, cluster_id: str) -> str | None:
+    """Return the ID of the cluster's running task, if there is one."""
+    running = select(task.c.id).where(task.c.cluster_id == cluster_id, task.c.status == str(TaskStatus.RUNNING))
+    return await connection.scalar(running)
+
+
 async def _require_idle(connection: AsyncConnection, found: Cluster) -> None:
-    running = select(task.c.id).where(task.c.cluster_id == found.id, task.c.status == str(TaskStatus.RUNNING))
-    task_id = await connection.scalar(running)
+    task_id = await find_running_task(connection, found.id)
     if task_id is not None:
         raise BusyError(
             f"cluster {found.name} is busy: task {task_id} is running",
@@ -539,11 +528,9 @@ async def _require_idle(connection: AsyncConnection, found: Cluster) -> None:
         )
 
 
-async def _set_status(
-    connection: AsyncConnection, cluster_id: str, status: ClusterStatus, reason: str | None, at: datetime
-) -> None:
+def _build_status_update(cluster_id: str, status: ClusterStatus, reason: str | None, at: datetime) -> Update:
     values = {"status": str(status), "failed_reason": reason, "updated_at": at}
-    await connection.execute(update(cluster).where(cluster.c.id == cluster_id).values(values))
+    return update(cluster).where(cluster.c.id == cluster_id).values(values)
 
 
 async def set_policy(database: Database, task_id: str, change: Callable[[Policy], Policy], *, approved: bool) -> bool:

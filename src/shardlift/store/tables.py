@@ -56,6 +56,12 @@ class UtcTime(TypeDecorator[datetime]):
 # SQLite's integers have 64 bits, whatever their type is called.
 Bytes = BigInteger().with_variant(Integer, "sqlite")
 
+
+def _build_unique_index(name: str, *columns: str, where: str) -> Index:
+    """Return a partial unique index for both databases."""
+    return Index(name, *columns, unique=True, sqlite_where=text(where), postgresql_where=text(where))
+
+
 project = Table(
     "project",
     metadata,
@@ -212,6 +218,11 @@ def in_site(site: str | None) -> ColumnElement[bool]:
     return true() if site is None else cluster.c.site == site
 
 
+def filter_project(table: Table, project_id: str | None) -> list[ColumnElement[bool]]:
+    """Return the conditions that limit a query to one project. None means all projects."""
+    return [] if project_id is None else [table.c.project_id == project_id]
+
+
 # Facts about a snapshot that the engine does not store. Only the engine knows which snapshots exist.
 snapshot_note = Table(
     "snapshot_note",
@@ -250,14 +261,7 @@ node = Table(
     Column("rest_url", String(512)),
     UniqueConstraint("cluster_id", "name"),
     # Shardlift chose these addresses itself. Existing clusters can be in private networks with the same addresses.
-    Index(
-        "uq_node_own_address",
-        "address",
-        "http_port",
-        unique=True,
-        sqlite_where=text("rest_url IS NULL"),
-        postgresql_where=text("rest_url IS NULL"),
-    ),
+    _build_unique_index("uq_node_own_address", "address", "http_port", where="rest_url IS NULL"),
 )
 
 task = Table(
@@ -293,16 +297,9 @@ task = Table(
     Index("ix_task_of_cluster", "cluster_id", "kind", "sequence"),
     Index("ix_task_newest", "cluster_id", "sequence"),
     # At most one running task per cluster, even if many people submit one at once.
-    Index(
-        "uq_task_running",
-        "cluster_id",
-        unique=True,
-        sqlite_where=text("status = 'RUNNING'"),
-        postgresql_where=text("status = 'RUNNING'"),
-    ),
+    _build_unique_index("uq_task_running", "cluster_id", where="status = 'RUNNING'"),
 )
 
-_ACTIVE = text("status = 'RUNNING' AND NOT aborting")
 # A `model.job.Job`. `task_id` is the last of `task_ids`. No foreign keys: `history.py` keeps the tasks of a job, and a
 # job ends if the one that it comes `after` is gone.
 job = Table(
@@ -333,7 +330,7 @@ job = Table(
     Column("ended_at", UtcTime),
     Column("comparison", Text),
     Column("worker", Text),
-    Index("uq_job_running", "cluster_id", "kind", unique=True, sqlite_where=_ACTIVE, postgresql_where=_ACTIVE),
+    _build_unique_index("uq_job_running", "cluster_id", "kind", where="status = 'RUNNING' AND NOT aborting"),
 )
 
 # Upgrade paths of earlier releases, which may still work on the same PostgreSQL (`earlier_paths.py`).
@@ -356,13 +353,7 @@ route = Table(
     Column("look_at", UtcTime),
     # It begins once this other one has succeeded. No foreign key: if that one is gone, this one ends.
     Column("after", String(36)),
-    Index(
-        "uq_route_running",
-        "cluster_id",
-        unique=True,
-        sqlite_where=text("status = 'RUNNING'"),
-        postgresql_where=text("status = 'RUNNING'"),
-    ),
+    _build_unique_index("uq_route_running", "cluster_id", where="status = 'RUNNING'"),
 )
 
 route_hop = Table(

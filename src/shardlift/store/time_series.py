@@ -8,14 +8,13 @@ from sqlalchemy import delete, insert, select
 
 from shardlift.model.time_series import TimeSeries
 from shardlift.store.codec import from_json, to_json
-from shardlift.store.database import Database
+from shardlift.store.database import Database, fetch_value
 from shardlift.store.tables import course, task
 
 
 async def series_of(database: Database, task_id: str) -> TimeSeries:
     """Return the time series of a task. It is empty if no server has watched the task."""
-    async with database.read() as connection:
-        text = await connection.scalar(select(course.c.content).where(course.c.task_id == task_id))
+    text = await fetch_value(database, select(course.c.content).where(course.c.task_id == task_id))
     return TimeSeries() if text is None else from_json(TimeSeries, text)
 
 

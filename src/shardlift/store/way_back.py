@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import Self
 
-from sqlalchemy import insert, select, update
+from sqlalchemy import select, update
 from sqlalchemy.exc import IntegrityError
 from sqlalchemy.ext.asyncio import AsyncConnection
 
@@ -15,10 +15,10 @@ from shardlift.model.abandoned_history import AbandonedHistory
 from shardlift.model.job import JobKind
 from shardlift.store.abandoned_history import read_histories, record_repositories, upgraded_at
 from shardlift.store.codec import from_json, to_json
-from shardlift.store.database import Database
+from shardlift.store.database import Database, fetch_value
 from shardlift.store.jobs import abort_job
-from shardlift.store.journal import Journal, SettingChange, changes_of
-from shardlift.store.store import busy, insert_task
+from shardlift.store.journal import Journal, SettingChange, build_task_end, changes_of
+from shardlift.store.store import busy, find_running_task, insert_task
 from shardlift.store.tables import cluster, job, setting_change, task
 from shardlift.store.turns import ACTIVE_JOB, KEPT
 
@@ -36,24 +36,21 @@ class WayBackJournal(Journal):
         The row in the undo log outlives `Cluster.kept`, until each host has freed them.
         """
         mine = (setting_change.c.task_id == kept.task_id, setting_change.c.kind == KEPT, ~setting_change.c.restored)
-        row = {"cluster_id": self.lease.cluster_id, "task_id": kept.task_id, "kind": KEPT, "restored": False}
         async with self._fenced() as connection:
             if await connection.scalar(select(setting_change.c.id).where(*mine)) is None:
-                await connection.execute(insert(setting_change).values(**row, layer="", key="", ours="", note=""))
+                await connection.execute(self._build_change(kept.task_id, KEPT))
             await self._set_kept(connection, to_json(kept))
 
     async def kept(self) -> Kept | None:
         """Return `Cluster.kept` as it is now."""
-        async with self._database.read() as connection:
-            text = await connection.scalar(select(cluster.c.kept).where(cluster.c.id == self.lease.cluster_id))
+        text = await fetch_value(self._database, select(cluster.c.kept).where(cluster.c.id == self.lease.cluster_id))
         return None if text is None else from_json(Kept, text)
 
     async def give_up_kept(self, *, idle: bool = False) -> None:
         """End the way back. The runner then frees the files. `idle`: raise BusyError while a task runs."""
-        running = select(task.c.id).where(task.c.cluster_id == self.lease.cluster_id, task.c.status == "RUNNING")
         async with self._fenced() as connection:
             await self._set_kept(connection, None)
-            if idle and await connection.scalar(running) is not None:
+            if idle and await find_running_task(connection, self.lease.cluster_id) is not None:
                 raise busy(self.lease.cluster_id)
 
     async def _set_kept(self, connection: AsyncConnection, text: str | None) -> None:
@@ -84,13 +81,8 @@ class WayBackJournal(Journal):
 
         One transaction does both, so no other task comes between them, and nobody reverts a setting meanwhile.
         """
-        ended = {"status": str(TaskStatus.FAILED), "fail_message": message, "ended_at": back.created_at}
         async with self._fenced() as connection:
-            await connection.execute(
-                update(task)
-                .where(task.c.id == back.plan.undoes)
-                .values(**ended, hold_until=None, waiting_for=None, revision=task.c.revision + 1)
-            )
+            await connection.execute(build_task_end(back.plan.undoes, TaskStatus.FAILED, message, back.created_at))
             await insert_way_back(connection, back)
 
 
@@ -107,11 +99,7 @@ async def insert_way_back(connection: AsyncConnection, back: Task) -> None:
     """Nobody can retry the undone task any more, and its upgrade path ends."""
     failed = (task.c.id == back.plan.undoes, task.c.status == str(TaskStatus.FAILED))
     await connection.execute(update(task).where(*failed).values(aborting=True, revision=task.c.revision + 1))
-    await _end_path(connection, back.cluster_id, back.created_at)
-    await insert_task(connection, back)
-
-
-async def _end_path(connection: AsyncConnection, cluster_id: str, at: datetime) -> None:
-    path = (job.c.cluster_id == cluster_id, job.c.kind == JobKind.UPGRADE, ACTIVE_JOB)
+    path = (job.c.cluster_id == back.cluster_id, job.c.kind == JobKind.UPGRADE, ACTIVE_JOB)
     for row in (await connection.execute(select(job.c.id).where(*path))).all():
-        await abort_job(connection, row.id, at)
+        await abort_job(connection, row.id, back.created_at)
+    await insert_task(connection, back)
