@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
-from collections.abc import AsyncIterator, Iterator
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
+from collections.abc import AsyncIterator
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from typing import Any
 
 from shardlift.config.home import lost_database, prepare_home, traces
 from shardlift.config.settings import Settings
@@ -57,18 +58,17 @@ async def open_service(
 def _database(settings: Settings, *, served: bool, alone: bool) -> AbstractAsyncContextManager[Database]:
     if not settings.database_url:
         return open_database(settings.database_path, served=served, alone=alone)
-    with needs_driver():
-        from shardlift.store import postgresql  # noqa: PLC0415 - an extra, which most homes do not need
-    return postgresql.open_database(settings.database_url)
+    database: AbstractAsyncContextManager[Database] = import_postgresql().open_database(settings.database_url)
+    return database
 
 
-@contextmanager
-def needs_driver() -> Iterator[None]:
-    """Raise UsageError if the import of `store.postgresql` fails in this block."""
+def import_postgresql() -> Any:
+    """Return `store.postgresql`. Raises UsageError if its driver is missing."""
     try:
-        yield
+        from shardlift.store import postgresql  # noqa: PLC0415 - an extra, which most homes do not need
     except ImportError as error:
         raise UsageError(
             f"SHARDLIFT_DATABASE_URL is set, but the PostgreSQL driver is missing: {error}",
             remedy="install Shardlift with the `postgresql` extra; see `shardlift docs production`",
         ) from None
+    return postgresql

@@ -11,7 +11,7 @@ import uuid
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import nullcontext, suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import asdict, dataclass, field, replace
 from datetime import datetime
 from enum import StrEnum
 from typing import Any
@@ -21,7 +21,9 @@ import structlog
 from shardlift.access.audit import FAILED, Act, Audit, acting, current_act
 from shardlift.access.rights import Right, guarded, needs
 from shardlift.errors import BusyError, NotFoundError, ShardliftError, error_of
+from shardlift.model import Cluster
 from shardlift.model.job import Job, JobKind, JobStatus
+from shardlift.model.requests import UpgradeRequest
 from shardlift.model.values import spelled
 from shardlift.store.jobs import JobStore
 from shardlift.store.store import Store
@@ -106,6 +108,21 @@ def operation_of(job: Job, subject: str) -> Operation:
         return running
     error = _aborted() if job.error is None else error_of(job.error)
     return replace(running, status=OperationStatus.FAILED, ended_at=job.ended_at, error=error)
+
+
+def build_job(cluster: Cluster, kind: JobKind, image_id: str, now: datetime) -> Job:
+    """Return a new job of the current request that clients follow as an operation."""
+    act = current_act()
+    return Job(
+        id=str(uuid.uuid4()),
+        cluster_id=cluster.id,
+        project_id=cluster.project_id,
+        kind=kind,
+        request=UpgradeRequest(cluster.id, image_id),
+        created_at=now,
+        progress={"stage": f"waiting for other work on {cluster.name} to finish"},
+        act={} if act is None else asdict(act),
+    )
 
 
 def _aborted() -> ShardliftError:

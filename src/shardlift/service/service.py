@@ -146,16 +146,11 @@ class Service:
         objects = SnapshotObjectStore(database, kept.encryption)
         self.snapshots = Snapshots(SnapshotStore(database), objects, self.store, backend, clock, held=self.leases.held)
         self.restores = Restores(self.store, objects, self.snapshots, backend, clock, held=self.leases.held)
+        jobs = JobStore(database)
         self.upgrade_paths = UpgradePaths(
-            self.store,
-            backend,
-            clock,
-            admission=self.admission,
-            control=self._control,
-            snapshots=self.snapshots,
-            audit=self.audit,
+            self.store, jobs, backend, clock, self.admission, self._control, self.snapshots, self.audit
         )
-        self.groups = Groups(self.store, backend, self.upgrade_paths, self.check)
+        self.groups = Groups(self.store, jobs, backend, self.upgrade_paths, self.check)
         self.spare_hosts = SpareHosts(self.store, backend, kept.encryption, self.leases.held)
         self._node_work = NodeWork(
             self.store, backend, settings, clock, self.adoption, self.spare_hosts, self.admission

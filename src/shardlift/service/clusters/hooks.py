@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 import os
 import re
 import shutil
@@ -183,7 +182,7 @@ def _placeholders(text: str, field: str, shown: str) -> set[str]:
 
 
 def _within(field: str, value_s: float, most_s: float) -> None:
-    if not math.isfinite(value_s) or not 0 < value_s <= most_s:
+    if not 0 < value_s <= most_s:  # also true for NaN
         raise UsageError(
             f"this must be greater than 0 and at most {most_s:.0f} seconds",
             field=field,

@@ -19,7 +19,7 @@ from typing import IO, Any
 from shardlift.config.home import home_id, no_server, prepare_home, write_file
 from shardlift.config.settings import Settings
 from shardlift.errors import UsageError
-from shardlift.service.opening import needs_driver
+from shardlift.service.opening import import_postgresql
 from shardlift.store import sqlite
 from shardlift.store.copying import copy_rows, count_rows, hand_over, hold_work
 from shardlift.store.encryption import Encryption, key_ids
@@ -55,7 +55,7 @@ def copy_to_sqlite(settings: Settings) -> int:
     prepare_home(settings.home)
     with (
         no_server(settings.home),
-        _postgresql().last_use(settings.database_url, settings.home) as source,
+        import_postgresql().last_use(settings.database_url, settings.home) as source,
         sqlite.new_database(settings.database_path) as target,
     ):
         rows = copy_rows(source, target)
@@ -178,18 +178,12 @@ def _add_text(archive: tarfile.TarFile, name: str, text: str) -> None:
 
 def _in_use(settings: Settings) -> AbstractContextManager[Any]:
     url = settings.database_url
-    return _postgresql().transaction(url) if url else sqlite.transaction(settings.database_path)
+    return import_postgresql().transaction(url) if url else sqlite.transaction(settings.database_path)
 
 
 def _new(settings: Settings) -> AbstractContextManager[Any]:
     url = settings.database_url
-    return _postgresql().new_database(url) if url else sqlite.new_database(settings.database_path)
-
-
-def _postgresql() -> Any:
-    with needs_driver():
-        from shardlift.store import postgresql  # noqa: PLC0415 - an extra, which most homes do not need
-    return postgresql
+    return import_postgresql().new_database(url) if url else sqlite.new_database(settings.database_path)
 
 
 def _require_database(path: Path) -> None:

@@ -13,7 +13,7 @@ from shardlift.config.home import prepare_home
 from shardlift.config.settings import Settings
 from shardlift.errors import UsageError
 from shardlift.images.catalogue import Catalogue
-from shardlift.images.extras import Extra, Extras, read_extra
+from shardlift.images.extras import Extras, read_extra
 from shardlift.model import EngineKind, Image
 from shardlift.releases.plain import host_release
 from shardlift.service.operations import Progress
@@ -101,7 +101,8 @@ class ImageFiles:
         extra = read_extra(file) if file.is_file() else None
         if extra is None:
             return catalogue.add(file, description=description)
-        image = _owner(extra, catalogue)
+        # A package needs no archive.
+        image = host_release(extra.reference, catalogue.all()) or catalogue.find(extra.reference)
         Extras(self._settings.images_path).keep(extra, file)
         return image
 
@@ -122,8 +123,3 @@ class ImageFiles:
         from shardlift.images.store import ImageStore  # noqa: PLC0415  (slow to import, and commands rarely need it)
 
         return ImageStore(self._settings.images_path)
-
-
-def _owner(extra: Extra, catalogue: Catalogue) -> Image:
-    """Return the image of the release. A package needs no archive."""
-    return host_release(extra.reference, catalogue.all()) or catalogue.find(extra.reference)

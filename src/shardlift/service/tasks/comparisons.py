@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-import uuid
 from collections.abc import Mapping, Sequence
 from contextlib import aclosing
-from dataclasses import asdict, dataclass, field, replace
+from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from http import HTTPStatus
 
-from shardlift.access.audit import current_act, note
+from shardlift.access.audit import note
 from shardlift.access.rights import Right, guarded, needs
 from shardlift.comparing import choice
 from shardlift.comparing.gate import parse_selectors
@@ -25,11 +24,11 @@ from shardlift.hosts.at_once import on_each
 from shardlift.model import Cluster, EngineKind, Image, Node, NodeSeen, Observation, Wait, WaitKind
 from shardlift.model.comparison import Comparison, Example, Omitted, Room
 from shardlift.model.job import Job, JobKind
-from shardlift.model.requests import UpgradeRequest
 from shardlift.model.values import spelled
 from shardlift.model.values.names import did_you_mean
 from shardlift.planning.paths.versions import hop_allowed
 from shardlift.service.clusters.adoption import Adoption
+from shardlift.service.operations import build_job
 from shardlift.store.jobs import JobStore, occupied
 from shardlift.store.store import Store, require_free, require_idle
 from shardlift.system.clock import Clock
@@ -165,21 +164,9 @@ class Comparisons:
         )
 
     def _job(self, cluster: Cluster, image: Image, order: Comparison) -> Job:
-        act, now = current_act(), self._clock.now()
-        stage = f"waiting for other work on {cluster.name} to finish"
-        return Job(
-            id=str(uuid.uuid4()),
-            cluster_id=cluster.id,
-            project_id=cluster.project_id,
-            kind=JobKind.COMPARE,
-            request=UpgradeRequest(cluster.id, image.id),
-            created_at=now,
-            waits=Wait(WaitKind.OTHER, stage, until=now + timedelta(seconds=_OURS_S)),
-            progress={"stage": stage},
-            act={} if act is None else asdict(act),
-            comparison=order,
-            worker=self._worker,
-        )
+        job = build_job(cluster, JobKind.COMPARE, image.id, self._clock.now())
+        waits = Wait(WaitKind.OTHER, str(job.progress["stage"]), until=job.created_at + timedelta(seconds=_OURS_S))
+        return replace(job, waits=waits, comparison=order, worker=self._worker)
 
     @needs(Right.SEE)  # a check says how the last one has ended
     async def latest(self, cluster: Cluster, limit: int = 20) -> tuple[Job, ...]:

@@ -8,10 +8,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 
 from shardlift.access.rights import Right, require
 from shardlift.errors import NotFoundError, RefusedError, UsageError
-from shardlift.model import Image, Policy, Task, TaskKind, TaskStatus, Wait, WaitKind, partial_account
+from shardlift.model import Image, Task, TaskKind, TaskStatus, Wait, WaitKind, partial_account
 from shardlift.model.requests import PolicyChange
 from shardlift.service.tasks.policies import changed_policy
 from shardlift.store.store import Store, set_policy
@@ -78,10 +79,7 @@ class TaskControl:
             )
         if policy == task.policy:
             return
-
-        def changed(now: Policy) -> Policy:
-            return changed_policy(now, change)
-
+        changed = partial(changed_policy, change=change)
         if not await set_policy(self._store.database, task.id, changed, approved=change.canary is False):
             raise RefusedError(
                 f"task {task.id} has already ended", remedy="start a new upgrade for any remaining nodes"

@@ -51,21 +51,15 @@ class Member:
 
 
 @guarded
+@dataclass(frozen=True)
 class Groups:
-    """The groups of all projects. `check_one`: checks an upgrade of one hop."""
+    """The groups of all projects. `_check_one`: checks an upgrade of one hop."""
 
-    def __init__(
-        self,
-        store: Store,
-        backend: Backend,
-        paths: UpgradePaths,
-        check_one: Callable[..., Awaitable[CheckReport]],
-    ) -> None:
-        self._store = store
-        self._jobs = JobStore(store.database)
-        self._backend = backend
-        self._paths = paths
-        self._check_one = check_one
+    _store: Store
+    _jobs: JobStore
+    _backend: Backend
+    _paths: UpgradePaths
+    _check_one: Callable[..., Awaitable[CheckReport]]
 
     @needs(Right.CHECK)
     async def check_cluster(

@@ -84,11 +84,13 @@ def check_migration(
         )
     if unknown and closed:
         hint = did_you_mean(unknown[0], sorted(known_zones))
+        if others := sorted(known_zones - {*source}):
+            hint += f"choose from {', '.join(others)}, or "
         raise NotFoundError(
             f"unknown zone {unknown[0]}",
             field="target_az",
             value=unknown[0],
-            remedy=f"{hint}{_others(known_zones - {*source})}add the zone to SHARDLIFT_ZONES",
+            remedy=f"{hint}add the zone to SHARDLIFT_ZONES",
         )
     return tuple(
         Finding(
@@ -254,10 +256,6 @@ def _check_single(source: Sequence[str], target: Sequence[str]) -> None:
         raise UsageError(
             "source and target are the same zone", field="target_az", value=target[0], remedy="choose a different zone"
         )
-
-
-def _others(zones: frozenset[str]) -> str:
-    return f"choose from {', '.join(sorted(zones))}, or " if zones else ""
 
 
 def _none_there(request: MigrateRequest, zones: frozenset[str]) -> UsageError:

@@ -2,22 +2,20 @@
 
 from __future__ import annotations
 
-import uuid
-from dataclasses import asdict
+from dataclasses import replace
 from http import HTTPStatus
 
 import structlog
 
-from shardlift.access.audit import current_act, note
+from shardlift.access.audit import note
 from shardlift.access.rights import Right, guarded, needs
 from shardlift.engine.protocol import Engine
 from shardlift.errors import EngineError, NotFoundError, RefusedError, ShardliftError
 from shardlift.execution.backend import Backend
 from shardlift.model import Cluster, ClusterStatus, Image, Rebuild, ReindexPlan
 from shardlift.model.job import Job, JobKind
-from shardlift.model.requests import UpgradeRequest
 from shardlift.planning.paths.reindexing import mark_of
-from shardlift.service.operations import Operation, operation_of
+from shardlift.service.operations import Operation, build_job, operation_of
 from shardlift.store.jobs import JobStore, occupied
 from shardlift.store.store import Store, require_free
 from shardlift.system.clock import Clock
@@ -65,18 +63,7 @@ class IndexRebuilder:
         return operation_of(await self._add(cluster, image.id, plan.rebuilds), cluster.name)
 
     async def _add(self, cluster: Cluster, image_id: str, rebuilds: tuple[Rebuild, ...]) -> Job:
-        act = current_act()
-        job = Job(
-            id=str(uuid.uuid4()),
-            cluster_id=cluster.id,
-            project_id=cluster.project_id,
-            kind=JobKind.REINDEX,
-            request=UpgradeRequest(cluster.id, image_id),
-            created_at=self._clock.now(),
-            rebuilds=rebuilds,
-            progress={"stage": f"waiting for other work on {cluster.name} to finish"},
-            act={} if act is None else asdict(act),
-        )
+        job = replace(build_job(cluster, JobKind.REINDEX, image_id, self._clock.now()), rebuilds=rebuilds)
         await self._jobs.add(job)
         return job
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import uuid
 from collections.abc import Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 
 from shardlift.access.audit import ACCEPTED, Audit, current_act, note
 from shardlift.access.rights import Right, guarded, needs, require
@@ -43,28 +43,18 @@ from shardlift.work.stages import queued_after
 
 
 @guarded
+@dataclass(frozen=True)
 class UpgradePaths:
     """The upgrade paths of all clusters."""
 
-    def __init__(
-        self,
-        store: Store,
-        backend: Backend,
-        clock: Clock,
-        *,
-        admission: Admission,
-        control: TaskControl,
-        snapshots: Snapshots,
-        audit: Audit,
-    ) -> None:
-        self._store = store
-        self._jobs = JobStore(store.database)
-        self._backend = backend
-        self._clock = clock
-        self._admission = admission
-        self._control = control
-        self._snapshots = snapshots
-        self._audit = audit
+    _store: Store
+    _jobs: JobStore
+    _backend: Backend
+    _clock: Clock
+    _admission: Admission
+    _control: TaskControl
+    _snapshots: Snapshots
+    _audit: Audit
 
     # finding one
 
