@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -11,8 +13,9 @@ from shardlift.hosts.compose.compose_file import ComposeFile
 from shardlift.hosts.compose.dashboards import is_ready_response
 from shardlift.hosts.compose.file_edit import EditConflictError, File, FileEdit
 from shardlift.hosts.compose.image_edits import plan_image_change
-from shardlift.hosts.compose.project import Sources
+from shardlift.hosts.compose.project import Project, Sources
 from shardlift.hosts.compose.settings_edits import change_environment
+from shardlift.hosts.protocol import Completed
 
 IMAGE = "opensearchproject/opensearch"
 TEXT = f"""\
@@ -149,3 +152,23 @@ def test_the_new_tag_is_exact(old: str, new: str) -> None:
 )
 def test_when_dashboards_are_ready(status: int, body: bytes, *, ready: bool) -> None:
     assert is_ready_response(status, body) is ready
+
+
+class FlakyDocker:
+    """Fails its first command after part of the output."""
+
+    host = SimpleNamespace(name="host-1")
+
+    def __init__(self) -> None:
+        self.results = [Completed(1, b"services:\n", "cat: read error: Input/output error")]
+
+    async def call(self, argv):
+        return self.results.pop() if self.results else Completed(0, b"services:\n  search: {}\n", "")
+
+    async def run(self, *argv, action):
+        return (await self.call(argv)).stdout
+
+
+async def test_the_output_of_a_failed_read_never_counts_as_the_file():
+    with pytest.raises(DriverError, match="Input/output error"):
+        await Project(FlakyDocker(), "helper").read(File("/srv/shop/compose.yaml"))

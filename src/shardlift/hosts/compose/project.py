@@ -11,7 +11,7 @@ from typing import Any
 
 from shardlift.errors import DriverError
 from shardlift.hosts.compose.compose_file import ComposeFile, list_includes
-from shardlift.hosts.compose.docker import Docker
+from shardlift.hosts.compose.docker import Docker, build_error
 from shardlift.hosts.compose.file_edit import File, FileEdit
 
 Model = Mapping[str, Any]
@@ -106,8 +106,8 @@ class Project:
         result = await self._docker.call(self._build_command(file, _READ))
         if result.code == _MISSING:
             return None
-        if result.code:  # fail with the tool's own error
-            await self._docker.run(*self._build_command(file, _READ), action=f"read {file}")
+        if result.code:
+            raise build_error(f"{self._docker.host.name}: cannot read {file}", result)
         try:
             return result.stdout.decode()
         except UnicodeDecodeError:
