@@ -105,9 +105,7 @@ class Catalogue:
             return newest[0]
         if newest:
             both = " or ".join(sorted(image.reference for image in newest))
-            raise UsageError(
-                f"{ref!r} could mean {both}", field="image", value=ref, remedy="specify the engine as well"
-            )
+            raise UsageError(f"{ref!r} could mean {both}", field="image", value=ref, remedy="also specify the engine")
         names = [*dict.fromkeys(image.reference for image in sorted(images, key=lambda one: one.version))]
         near = similar(ref, names)
         hint = f"did you mean {' or '.join(near)}? " if near else ""
@@ -216,6 +214,6 @@ def _tables(content: bytes) -> list[dict[str, object]]:
 
 
 def _as_toml(table: Mapping[str, object]) -> str:
-    # A JSON string or number is also a valid TOML value, except that TOML requires an escaped DEL.
-    lines = (f"{name} = {json.dumps(value)}".replace("\x7f", "\\u007f") for name, value in table.items())
-    return "[[image]]\n" + "\n".join(lines) + "\n"
+    # A JSON string or number is also valid TOML, except that TOML requires an escaped DEL and forbids surrogate pairs.
+    lines = (f"{name} = {json.dumps(value, ensure_ascii=False)}" for name, value in table.items())
+    return "[[image]]\n" + "\n".join(lines).replace("\x7f", "\\u007f") + "\n"

@@ -160,7 +160,7 @@ def _parse_digest(text: str) -> str:
 
 
 def _release(table: Mapping[str, object], source: str) -> tuple[EngineKind, Version]:
-    engine, version = str(table["engine"]), str(table["version"])
+    engine, version = str(table.get("engine", "")), str(table.get("version", ""))
     if engine not in set(EngineKind):
         raise UsageError(
             f"{source}: unknown engine {engine!r}",

@@ -238,6 +238,5 @@ def _verify(image: Image, file: Path) -> None:
         f"the archive of {image.reference} has the sha256 {found} instead of {image.sha256}, so Shardlift deleted it",
         field="sha256",
         value=found,
-        remedy="pull again; if the digest still does not match, the source has a different file than the catalog "
-        "expects",
+        remedy="pull again; if the digest still differs, the source does not have the catalog's file",
     )

@@ -106,3 +106,19 @@ def test_a_package_is_known_by_its_name(tmp_path: Path, name: str) -> None:
     found = read_extra(tmp_path / name)
     assert found is not None
     assert (found.reference, found.name) == ("opensearch:3.4.0", "deb")
+
+
+def test_a_description_with_an_emoji_can_be_read_again(tmp_path: Path) -> None:
+    file, description = tmp_path / "mine.toml", "ours \N{ROCKET}"
+    file.write_text(USUAL.replace("ours", description), "utf-8")
+    added = Catalogue(tmp_path / "images").add(file)
+    assert Catalogue(tmp_path / "images").find(added.id).description == description
+
+
+@pytest.mark.parametrize("field", ["engine", "version"])
+def test_an_entry_without_its_release_is_skipped(tmp_path: Path, field: str) -> None:
+    folder = tmp_path / "images"
+    added = Catalogue(folder).add(make_archive(tmp_path / "opensearch-2.19.4.zip", "2.19.4"))
+    lines = (folder / "added.toml").read_text().splitlines()
+    (folder / "added.toml").write_text("\n".join(line for line in lines if not line.startswith(f"{field} =")))
+    assert added.id not in {image.id for image in Catalogue(folder).all()}
