@@ -32,6 +32,7 @@ from shardlift.model import (
     VotingSeen,
 )
 from shardlift.model.readiness import DataMount
+from shardlift.planning.rules.kept_files import kept_files_fit
 from shardlift.planning.rules.lists import BATCH_RULES, NODE_RULES, PLAN_RULES, check_batches, check_node, check_plan
 from shardlift.planning.rules.rule_input import RuleInput
 from shardlift.planning.rules.unassigned import unexplained_unassigned
@@ -635,3 +636,12 @@ def test_elasticsearch_with_x_pack_cannot_go_to_opensearch() -> None:
         target = replace(NEW, version=Version(1, 3, 20))
         found = [one for one in check_plan(rule_input(nodes=nodes, image=target)) if one.rule == "version_hop_allowed"]
         assert bool(found) is blocked, found
+
+
+def test_transient_watermarks_leave_no_room_for_rollback_data() -> None:
+    """The restart clears them."""
+    disabled = ClusterSettings(transient={"cluster.routing.allocation.disk.threshold_enabled": "false"})
+    shards = (copy(NAMES[0], primary=True, size_bytes=800),)
+    expected = list(kept_files_fit(with_downtime(shards=shards)))
+    assert expected
+    assert list(kept_files_fit(with_downtime(shards=shards, settings=disabled))) == expected

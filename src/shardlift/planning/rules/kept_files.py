@@ -9,7 +9,6 @@ from shardlift.model import Finding, NodeSeen, TaskKind, free_at_low, thresholds
 from shardlift.model.disk import free_at_flood_stage, free_at_high
 from shardlift.planning.rules.backups import snapshot_needed, snapshot_option
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
-from shardlift.text.printed import command
 from shardlift.text.readable import release_name, size, some
 from shardlift.text.remedy import advise
 
@@ -29,17 +28,15 @@ def upgrade_finalized(rule_input: RuleInput) -> Iterator[Finding]:
     cluster = rule_input.cluster
     if cluster.kept is None or rule_input.kind not in _REFUSED:
         return
-    finalize = command("shardlift task finalize {}", cluster.name)
-    rollback = command("shardlift task rollback {}", cluster.name)
     yield blocks(
         reason=f"the cluster can still be rolled back, and {_REFUSED[rule_input.kind]} would make that impossible",
         evidence=f"the hosts have rollback data for {release_name(cluster.kept.release)} from "
         f"{cluster.kept.since:%Y-%m-%d %H:%M} UTC",
         remedy=advise(
-            "keep the new version with `{}`, which frees the rollback data; or roll back with `{}`, which "
-            "deletes all writes since then",
-            finalize,
-            rollback,
+            "keep the new version with `shardlift task finalize {}`, which frees the rollback data; or roll back "
+            "with `shardlift task rollback {}`, which deletes all writes since then",
+            cluster.name,
+            cluster.name,
         ),
     )
 
@@ -101,8 +98,9 @@ def kept_files_fit(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def _room(rule_input: RuleInput, node: NodeSeen, data: int) -> Finding | None:
-    settings, free, total = rule_input.seen.settings, node.disk_available_bytes, node.disk_total_bytes
-    soon = advise("monitor the disk, and run `{}` soon", command("shardlift task finalize {}", rule_input.cluster.name))
+    settings = replace(rule_input.seen.settings, transient={})  # the restart clears them
+    free, total = node.disk_available_bytes, node.disk_total_bytes
+    soon = advise("monitor the disk, and run `shardlift task finalize {}` soon", rule_input.cluster.name)
     if free is None or total is None:
         reason = "Shardlift cannot determine whether there is enough disk space for the rollback data"
         return warns(node.name, reason=reason, evidence=f"it can grow to {size(data)}", remedy=soon)
@@ -118,8 +116,7 @@ def _room(rule_input: RuleInput, node: NodeSeen, data: int) -> Finding | None:
     else:
         return blocks(
             node.name,
-            reason="the disk is above the high watermark, and with the rollback data the engine would soon block "
-            "writes",
+            reason="the disk is above the high watermark, and rollback data would soon cause a write block",
             evidence=evidence,
             remedy="enlarge the disk; or, if it is large enough, raise the watermarks; or delete unneeded indices",
         )
