@@ -36,6 +36,7 @@ SPEED = 600.0
 _START_S = 60.0
 _STOP_S = 30.0
 _CALL_S = 75.0
+_WITHOUT_PROXY = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 _CLUSTERS_MAX = 1000
 # Tests poll without pause, and try many wrong keys. A test that wants a 429 adds a fault.
 _UNLIMITED = {"key_rate_per_s": 0, "refused_rate_per_s": 0, "project_streams_max": 10_000}
@@ -118,7 +119,7 @@ class Emulator:
             headers={"X-Auth-Token": self.token, "Content-Type": "application/json"},
         )
         try:
-            with urllib.request.urlopen(request, timeout=_CALL_S) as response:  # noqa: S310  (the same)
+            with _WITHOUT_PROXY.open(request, timeout=_CALL_S) as response:
                 answer: dict[str, Any] = json.loads(response.read() or b"{}")
         except urllib.error.HTTPError as error:
             with error:

@@ -256,3 +256,11 @@ def test_one_node_in_a_zone_is_too_few_for_the_strict_emulator() -> None:
 def test_the_page_lists_all_calls() -> None:
     listed = re.findall(r"^\| `(\w+)` \| `(?:GET|POST|PUT|DELETE) ", (DOCS / "css.md").read_text(), re.MULTILINE)
     assert sorted(listed) == list(CALLS)
+
+
+def test_the_token_is_not_sent_to_a_proxy(css: Emulator, monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in ("no_proxy", "NO_PROXY"):
+        monkeypatch.delenv(name, raising=False)
+    monkeypatch.setenv("http_proxy", "http://127.0.0.1:1")
+    monkeypatch.setattr("urllib.request._opener", None)  # it reads the environment only once
+    assert css.call("GET", "/api/v1/clusters")["total"] == 1
