@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from shardlift.text.remedy import Remedy, get_commands, list_findings
 
 if TYPE_CHECKING:
     from shardlift.model import Finding
     from shardlift.model.values import WrongValueError
+
+Value = TypeVar("Value")
 
 
 class ShardliftError(Exception):
@@ -33,6 +35,11 @@ class ShardliftError(Exception):
         self.field = field
         self.value = value
         self.remedy = remedy
+
+    @property
+    def explanation(self) -> str:
+        """Return the message, followed by the remedy if there is one."""
+        return self.message + "; " + self.remedy if self.remedy else self.message
 
     def as_dict(self) -> dict[str, object]:
         """Return the error as data for JSON: `error`, `message` and, if they are set, `field`, `value`, `remedy`.
@@ -64,6 +71,16 @@ class UsageError(ShardliftError):
 
     code = "usage"
     exit_code = 2
+
+
+def parse_value(parse: Callable[[str], Value], text: str, field: str) -> Value:
+    """Apply a parser of `model.values`. Raises UsageError that names the field."""
+    from shardlift.model.values import WrongValueError  # noqa: PLC0415 - `--help` must not import the model
+
+    try:
+        return parse(text)
+    except WrongValueError as error:
+        raise wrong_value(error, field, text) from None
 
 
 def wrong_value(error: WrongValueError, field: str, value: object) -> UsageError:

@@ -114,9 +114,7 @@ def _append(path: Path, text: bytes) -> None:
             raise PermissionError(f"another user owns {path.parent}, and can write to it: choose a different directory")
         if found.st_mode & _OTHERS_WRITE:
             close = command("chmod go-w {}", path.parent)
-            raise PermissionError(
-                f"other users can write to {path.parent}: run `{close}`, or choose a different directory"
-            )
+            raise PermissionError(f"other users can write to {path.parent}: run `{close}`, or use another directory")
         file = os.open(path.name, os.O_RDWR | os.O_APPEND | os.O_CREAT | flags, PRIVATE_FILE, dir_fd=folder)
     finally:
         os.close(folder)

@@ -25,11 +25,10 @@ from typer.core import TyperGroup
 from typer.main import get_group
 
 from shardlift.cli.connection.session import Session
-from shardlift.cli.display.output import print_error, print_unexpected, say
+from shardlift.cli.display.output import INTERRUPTED, print_error, print_unexpected, say
 from shardlift.cli.help.pages import print_help, print_root_help
 from shardlift.errors import ShardliftError, UsageError
 
-_INTERRUPTED = 130
 _OBJECTS_FIRST, _OBJECTS_LATER = 500_000, 50_000  # new objects until the garbage collector runs
 
 # Where each command is in this folder, and its line in `shardlift --help`.
@@ -178,7 +177,7 @@ def _run(arguments: Sequence[str], session: Session) -> int:
         return error.exit_code
     except (KeyboardInterrupt, typer.Abort):
         say("interrupted")
-        return _INTERRUPTED
+        return INTERRUPTED
     except BrokenPipeError:
         sys.stdout = None  # nobody reads the output any more
         return 0

@@ -309,10 +309,7 @@ def lost_database(database: Path, found: tuple[str, ...], *, shared: bool = Fals
         message = f"the database of {home} was copied to PostgreSQL, and the old one is no longer used"
         remedy = "set SHARDLIFT_DATABASE_URL; to switch back, then run `shardlift home copy --to sqlite`"
     else:
-        message = (
-            f"the database {database} is missing or empty, but this state directory is not new: it contains "
-            f"{', '.join(found)}"
-        )
+        message = f"the database {database} is missing or empty, but the state directory contains {', '.join(found)}"
         remedy = f"restore a backup with `shardlift restore FILE`; or, {anew}"
     return UsageError(message, field="SHARDLIFT_HOME", value=str(home), remedy=remedy)
 

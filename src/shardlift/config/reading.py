@@ -68,10 +68,7 @@ def content_of(file: str | Path, field: str, size_max: int = TEXT_MAX_BYTES) -> 
                 content = source.read(size_max + 1)
     except OSError as error:
         raise UsageError(
-            f"{file} cannot be read: {error.strerror}",
-            field=field,
-            value=str(file),
-            remedy="specify a readable file",
+            f"{file} cannot be read: {error.strerror}", field=field, value=str(file), remedy="specify a readable file"
         ) from None
     if len(content) > size_max:
         raise UsageError(

@@ -86,9 +86,7 @@ class Settings(BaseSettings):
     )
     host: str = Field(default="127.0.0.1", description="address that `serve` listens on")
     page_hosts: str = Field(
-        default="",
-        description="comma-separated host names that browsers may use for the web UI, in addition to localhost and "
-        "this machine's names",
+        default="", description="comma-separated host names for the web UI, besides localhost and this machine's names"
     )
     page_url: str = Field(
         default="", description="public URL of the web UI, such as that of a proxy; used in shared links"
@@ -120,8 +118,7 @@ class Settings(BaseSettings):
     oidc_client_secret_file: str = Field(default="", description="file with the OpenID Connect client secret")
     oidc_scopes: str = Field(
         default="",
-        description="comma-separated scopes to request; empty: `profile`, `email`, and `groups` if the provider "
-        "offers it",
+        description="comma-separated scopes; empty: `profile`, `email`, and `groups` if the provider offers it",
     )
     oidc_groups_claim: str = Field(default="groups", description="claim that lists a user's groups")
     oidc_viewers: str = Field(default="", description="groups with read-only access; empty: every authenticated user")
@@ -129,9 +126,7 @@ class Settings(BaseSettings):
     oidc_administrators: str = Field(default="", description="groups whose members are administrators")
     port: int = Field(default=8450, ge=0, le=65535, description="port that `serve` listens on, 0 for any free one")
     node_user: str = Field(
-        default="",
-        description="user that all engines run as when Shardlift runs as root; empty: a separate system user for "
-        "each cluster",
+        default="", description="user that all engines run as when Shardlift runs as root; empty: one user per cluster"
     )
     java_homes: str = Field(default="", description="JVM directories to prefer, separated by colons")
     heap_mib: int = Field(default=512, ge=128, le=32_768, description="heap size of each new local node, in MiB")
@@ -147,9 +142,7 @@ class Settings(BaseSettings):
         default=32, ge=1, le=100, description="maximum number of concurrent explicit shard relocations"
     )
     moves_max_bytes: int = Field(
-        default=8 * 2**30,
-        ge=1,
-        description="maximum total size of concurrent explicit shard relocations, in bytes",
+        default=8 * 2**30, ge=1, description="maximum total size of concurrent explicit shard relocations, in bytes"
     )
     recovery_raise_max: int = Field(
         default=4,
@@ -168,8 +161,7 @@ class Settings(BaseSettings):
         default=45,
         ge=0,
         description="how long sub-step 4 of an in-place upgrade waits for the engine to renew the node's retention "
-        "leases, which it does every 30 s; without renewed leases, the engine copies whole files when "
-        "the node rejoins",
+        "leases, which it does every 30 s; without renewed leases, the engine copies whole files when the node rejoins",
     )
     stop_timeout_s: float = Field(default=60, gt=0, description="time from SIGTERM to SIGKILL in sub-step 6")
     boot_timeout_s: float = Field(
@@ -197,9 +189,7 @@ class Settings(BaseSettings):
         default="debian:12-slim",
         description="Debian-based container image in which Shardlift works on the data of Compose nodes",
     )
-    gate_interval_s: float = Field(
-        default=5, gt=0, description="interval between the two readings that a gate compares"
-    )
+    gate_interval_s: float = Field(default=5, gt=0, description="time between the two readings that a gate compares")
     project_clusters_max: int = Field(
         default=20,
         ge=1,
@@ -222,8 +212,7 @@ class Settings(BaseSettings):
     )
     tls_key_file: str = Field(default="", description="PEM file with the private key of that certificate")
     tls_ca_file: str = Field(
-        default="",
-        description="PEM file with a CA that Shardlift's own clients trust, in addition to the system CAs",
+        default="", description="PEM file with a CA that Shardlift's own clients trust, in addition to the system CAs"
     )
     connections_max: int = Field(
         default=2000,
@@ -233,8 +222,7 @@ class Settings(BaseSettings):
     request_timeout_s: float = Field(
         default=30,
         gt=0,
-        description="timeout for a client to send request headers, to send a body, and to read each part of the "
-        "response",
+        description="timeout for a client to send headers, to send a body, and to read each part of the response",
     )
     trusted_proxies: str = Field(
         default="",
@@ -246,9 +234,7 @@ class Settings(BaseSettings):
     )
     key_rate_burst: int = Field(default=5000, ge=1, description="burst of requests allowed for each key")
     refused_rate_per_s: float = Field(
-        default=1,
-        ge=0,
-        description="average failed sign-ins per second allowed for each client address; 0: no limit",
+        default=1, ge=0, description="average failed sign-ins per second allowed for each client address; 0: no limit"
     )
     refused_rate_burst: int = Field(
         default=60, ge=1, description="burst of failed sign-ins allowed for each client address"
@@ -256,8 +242,7 @@ class Settings(BaseSettings):
     audit_records_max: int = Field(
         default=10_000,
         ge=1,
-        description="number of accepted changes that the audit log keeps per project; it keeps the same number of "
-        "rejected ones",
+        description="number of accepted changes, and of rejected ones, that the audit log keeps per project",
     )
     audit_days: int = Field(default=400, ge=1, description="audit log retention, in days")
     task_days: int = Field(
@@ -269,8 +254,7 @@ class Settings(BaseSettings):
     audit_file: str = Field(default="", description="file that receives each audit record as a line of JSON")
     audit_syslog: str = Field(
         default="",
-        description="syslog server that receives audit records, such as `udp://logs:514`, `tcp://logs:514` or "
-        "`unix:///dev/log`",
+        description="syslog server for the audit log: `udp://logs:514`, `tcp://logs:514` or `unix:///dev/log`",
     )
     audit_url: str = Field(default="", description="URL that receives audit records, several lines per POST")
     zones: str = Field(

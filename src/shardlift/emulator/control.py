@@ -67,8 +67,6 @@ async def clear_requests(request: Request, caller: SignedIn) -> dict[str, str]:
 @router.post("/reset", summary="Reset the emulator")
 @serves(Right.ADD_FAULTS)
 async def reset(request: Request, caller: SignedIn) -> dict[str, str]:
-    """Resets clusters, tasks, faults, images, keys and the journal to their initial state. The URL, IDs and secrets are
-    kept.
-    """
+    """Resets clusters, tasks, faults, images, keys and the journal. The URL, IDs and secrets are kept."""
     await (await _emulation(request, caller)).reset()
     return {}

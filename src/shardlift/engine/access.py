@@ -98,8 +98,7 @@ def _certificate(url: str, fingerprint: str) -> str:
             f"no certificate of {with_port(url)} has this fingerprint",
             field="--fingerprint",
             value=fingerprint,
-            remedy=f"the server certificate has the fingerprint {digests[0]}; verify it on the node, and use it if "
-            "it matches",
+            remedy=f"the server certificate has the fingerprint {digests[0]}; verify it on the node before you use it",
         )
     return ssl.DER_cert_to_PEM_cert(chain[digests.index(fingerprint)])
 

@@ -134,10 +134,7 @@ NODES = Call(
 PLACES = Call(
     "GET",
     "/_nodes/http,jvm,settings",
-    {
-        "filter_path": "nodes.*.name,nodes.*.http.publish_address,nodes.*.jvm.pid,nodes.*.settings.path",
-        "timeout": "3s",
-    },
+    {"filter_path": "nodes.*.name,nodes.*.http.publish_address,nodes.*.jvm.pid,nodes.*.settings.path", "timeout": "3s"},
 )
 JVM_ARGUMENTS = Call(
     "GET",

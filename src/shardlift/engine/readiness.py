@@ -38,11 +38,7 @@ _HOST_FIELDS = ("name", "settings", "jvm.version", "jvm.using_bundled_jdk", "jvm
 HOSTS = Call(
     "GET",
     "/_nodes/settings,jvm",
-    {
-        "flat_settings": "true",
-        "timeout": "3s",
-        "filter_path": ",".join(f"nodes.*.{name}" for name in _HOST_FIELDS),
-    },
+    {"flat_settings": "true", "timeout": "3s", "filter_path": ",".join(f"nodes.*.{name}" for name in _HOST_FIELDS)},
 )
 CERTIFICATES = Call("GET", "/_ssl/certificates")
 AGENTS = Call("GET", "/_nodes/_local/stats/http", {"filter_path": "nodes.*.http.clients.agent"})

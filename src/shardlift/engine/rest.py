@@ -185,12 +185,7 @@ class RestEngine(RestSnapshots, Engine):
         return self._transport.knows(node) and await self._transport.identity.is_stray(node)
 
     async def health(
-        self,
-        *,
-        wait_stable: bool = False,
-        wait_status: Health | None = None,
-        wait_nodes: int = 0,
-        timeout_s: float = 0,
+        self, *, wait_stable: bool = False, wait_status: Health | None = None, wait_nodes: int = 0, timeout_s: float = 0
     ) -> HealthSeen:
         call = calls.health(
             wait_stable=wait_stable, wait_status=wait_status, wait_nodes=wait_nodes, timeout_s=timeout_s

@@ -19,13 +19,7 @@ from shardlift.engine.calls import STATE_PATIENCE_S, Ask, Call, recoveries
 from shardlift.engine.transport import Json, error_reason, missing_privilege
 from shardlift.errors import EngineError
 from shardlift.model import EngineKind
-from shardlift.model.restore import (
-    Contents,
-    IndexRestore,
-    NameKind,
-    RestoreOrder,
-    RestoresSeen,
-)
+from shardlift.model.restore import Contents, IndexRestore, NameKind, RestoreOrder, RestoresSeen
 
 _PATIENCE_S = 30.0
 _REFUSALS = frozenset({400, 404, 409, 500})  # no other node would answer anything else

@@ -241,9 +241,7 @@ class _Attempt:
             self._transport.answered(name)
             raise EngineError(f"{self._what()}: {reason}", status=status, remedy=remedy_for(status)) from None
         if _untrusted(error.cause):
-            self._remedy = (
-                "renew the certificate if it has expired; if it is new, adopt the cluster again with its CA file"
-            )
+            self._remedy = "renew an expired certificate; if it is new, adopt the cluster again with its CA file"
         # The last try may have almost no time. Its timeout must not hide what the node said before.
         if name not in self._answers or not isinstance(error.cause, TimeoutError):
             self._answers[name] = reason

@@ -36,16 +36,7 @@ from shardlift.execution.procedures import create_procedure
 from shardlift.execution.task_end import TaskEnd
 from shardlift.execution.task_run import NewExecutorNeededError, Stop, TaskRun
 from shardlift.hosts.protocol import HostUnreachableError
-from shardlift.model import (
-    NodePlan,
-    StepRow,
-    StepStatus,
-    SubStep,
-    Task,
-    TaskKind,
-    TaskStatus,
-    WaitKind,
-)
+from shardlift.model import NodePlan, StepRow, StepStatus, SubStep, Task, TaskKind, TaskStatus, WaitKind
 from shardlift.store.database import StoreError
 from shardlift.text.remedy import advise
 

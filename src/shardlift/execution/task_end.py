@@ -8,9 +8,7 @@ from functools import partial
 
 from shardlift.errors import DriverError, EngineError
 from shardlift.execution.cluster_settings import end_zones, restore_cluster, zones_left_empty
-from shardlift.execution.context import (
-    SuspendedError,
-)
+from shardlift.execution.context import SuspendedError
 from shardlift.execution.downtime.rollback import rollback_of
 from shardlift.execution.last_step import LastStep
 from shardlift.execution.nodes.new_hosts import write_forced_zones
@@ -18,14 +16,7 @@ from shardlift.execution.nodes.spare_nodes import end_spares, spares_left
 from shardlift.execution.procedures.procedure import Procedure
 from shardlift.execution.rejection.turning import turn_round
 from shardlift.execution.task_run import NewExecutorNeededError, Stop
-from shardlift.model import (
-    SubStep,
-    TaskKind,
-    TaskStatus,
-    WaitKind,
-    open_at,
-    partial_account,
-)
+from shardlift.model import SubStep, TaskKind, TaskStatus, WaitKind, open_at, partial_account
 from shardlift.store.way_back import WayBackJournal
 
 

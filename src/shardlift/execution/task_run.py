@@ -12,22 +12,12 @@ import structlog
 
 from shardlift.errors import EngineError
 from shardlift.execution.cluster_settings import hold_cluster
-from shardlift.execution.context import (
-    ClusterContext,
-    StepContext,
-)
+from shardlift.execution.context import ClusterContext, StepContext
 from shardlift.execution.host_work.by_program import program_in
 from shardlift.execution.last_step import rows_of
 from shardlift.execution.nodes.resume_state import ResumeState
 from shardlift.execution.undo_log import UndoLog
-from shardlift.model import (
-    EXCLUDE_NAME,
-    NodePlan,
-    StepStatus,
-    SubStep,
-    Task,
-    TaskKind,
-)
+from shardlift.model import EXCLUDE_NAME, NodePlan, StepStatus, SubStep, Task, TaskKind
 from shardlift.store.journal import Control
 
 _log = structlog.get_logger(__name__)

@@ -362,9 +362,7 @@ class UndoLog:
                 f"the transient setting {change.key} is gone: the whole cluster restarted, or another client removed it"
             )
         if now not in _our_values(change):
-            return (
-                f"another client changed {change.key} from {change.ours!r} to {now!r}, so Shardlift left it unchanged"
-            )
+            return f"another client changed {change.key} from {change.ours!r} to {now!r}, so Shardlift kept that value"
         await self._put_back(change, change.before)
         return ""
 

@@ -144,8 +144,7 @@ class Haproxy:
             raise HookError(
                 f"Shardlift cannot connect to the HAProxy socket {self._socket}: "
                 f"{error.strerror or type(error).__name__}",
-                remedy="check `stats socket` in the HAProxy configuration, and that Shardlift's user has permission "
-                "to use it",
+                remedy="check `stats socket` in the HAProxy configuration, and that Shardlift's user can access it",
             ) from None
         try:
             writer.write(f"{command}\n".encode())

@@ -39,14 +39,8 @@ class Gates:
     @property
     def limits(self) -> dict[str, float]:
         """Return the limits that are set, by name."""
-        named: dict[str, float | None] = {
-            "search_latency_ms": self.search_latency_ms,
-            "write_latency_ms": self.write_latency_ms,
-            "rejections": self.rejections,
-            "heap_percent": self.heap_percent,
-            "disk_percent": self.disk_percent,
-        }
-        return {name: limit for name, limit in named.items() if limit is not None}
+        names = ("search_latency_ms", "write_latency_ms", "rejections", "heap_percent", "disk_percent")
+        return {name: limit for name in names if (limit := getattr(self, name)) is not None}
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,6 +6,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
 
+from shardlift.text.remedy import join_remedies
+
 NO_INDICES = "-*"  # selects only the missing templates, pipelines, scripts, policies and aliases
 
 
@@ -99,6 +101,12 @@ class RestoreReport:
     not_needed: tuple[ObjectName, ...] = ()
     suspended: tuple[Suspension, ...] = ()
     warnings: tuple[str, ...] = ()
+
+    @property
+    def commands(self) -> tuple[str, ...]:
+        """Return the commands and requests in its remedies and warnings."""
+        texts = (*(one.remedy for one in self.missing), *(one.resume for one in self.suspended), *self.warnings)
+        return join_remedies(" ", texts).commands
 
 
 @dataclass(frozen=True, slots=True)

@@ -101,6 +101,12 @@ class Wait:
         return _ACTIONS.get(self.kind, ()) + ((WaitAction.REJECT,) if self.evidence.get(CAN_RETURN) else ())
 
     @property
+    def commands(self) -> tuple[str, ...]:
+        """Return the commands that its evidence lists, followed by those for its actions."""
+        own = found if isinstance(found := self.evidence.get("commands"), list) else []
+        return tuple(dict.fromkeys((*own, *commands_for(self.actions, self.evidence))))
+
+    @property
     def rules(self) -> tuple[str, ...]:
         """Return the names of the rules that hold the task, each once."""
         findings = self.evidence.get("findings")

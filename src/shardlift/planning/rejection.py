@@ -77,9 +77,7 @@ def _away(cluster: Cluster, canary: str, others: Collection[NodeSeen]) -> Obstac
     names = masters or [node.name for node in away]
     kind = "master-eligible node" if masters else "node"
     who = f"the {kind} {named(names[0])} is" if len(names) == 1 else f"the {kind}s {some(names)} are"
-    return Obstacle(
-        f"{who} not in the cluster", "start the missing nodes, and wait until GET _cat/nodes lists them all"
-    )
+    return Obstacle(f"{who} not in the cluster", "start the missing nodes, and wait until GET _cat/nodes lists them")
 
 
 def _needed(canary: str, seen: Surroundings) -> Obstacle | None:

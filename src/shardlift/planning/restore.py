@@ -207,8 +207,7 @@ def _require_same_streams(detached: Mapping[str, str], streams: Mapping[str, Seq
     for index, stream in detached.items():
         if index > streams[stream][-1] and index.startswith(BACKING):
             raise RefusedError(
-                f"the data stream {named(stream)} was recreated after the snapshot, so {named(index)} no longer "
-                "belongs to it",
+                f"the data stream {named(stream)} was recreated after the snapshot, without {named(index)}",
                 remedy="restore it under a new name, such as `restored-*`; or delete the new data stream first",
             )
 

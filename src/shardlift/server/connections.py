@@ -80,13 +80,7 @@ class Server(uvicorn.Server):
     """uvicorn, with our limits on connections. It leaves signals alone; `listening` is set once it accepts clients."""
 
     def __init__(
-        self,
-        app: Any,
-        listener: socket.socket,
-        settings: Settings,
-        *,
-        files: TlsFiles | None = None,
-        grace_s: int = 2,
+        self, app: Any, listener: socket.socket, settings: Settings, *, files: TlsFiles | None = None, grace_s: int = 2
     ) -> None:
         proxies = [str(network) for network in settings.proxy_networks]
         super().__init__(

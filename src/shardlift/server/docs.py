@@ -20,11 +20,7 @@ from shardlift.server.css.schemas import ErrorBody
 from shardlift.server.native.schemas.checks import NativeErrorBody
 
 _ASSETS = "/docs/assets"
-_TYPES = {
-    "swagger-ui.css": "text/css",
-    "swagger-ui-bundle.js": "text/javascript",
-    "favicon-32x32.png": "image/png",
-}
+_TYPES = {"swagger-ui.css": "text/css", "swagger-ui-bundle.js": "text/javascript", "favicon-32x32.png": "image/png"}
 _PIECE_BYTES = 64 * 1024
 # All scripts are files, because the Content-Security-Policy of our pages forbids any other.
 _PAGE = f"""<!DOCTYPE html>

@@ -44,9 +44,7 @@ SERVER_ERROR = Row(500, "CSS.0005", "Server error.")
 NULL_BODY = Row(400, "CSS.0006", "The request is null. Enter the request parameters.")
 NOT_PERMITTED = Row(403, "CSS.0010", "The request was rejected because the operation is not authorized.")
 BUSY = Row(
-    409,
-    "CSS.0011",
-    "This operation cannot be performed because another operation is being performed on the cluster.",
+    409, "CSS.0011", "This operation cannot be performed because another operation is being performed on the cluster."
 )
 NO_ACCESS = Row(403, "CSS.0015", "No resources are found or the access is denied.")
 NOT_FOUND = Row(404, "CSS.0016", "Resource not found.")
@@ -71,11 +69,7 @@ WRONG_METHOD = Row(405, "CSS.0001", "Incorrect parameters.")
 
 # Rules for which CSS has its own error codes. All other rules answer CHECK_FAILED. The first rule here that blocks
 # decides: if a node is down, the cluster also has too few nodes, but that is not what an operator must fix.
-_RULE_ROWS = {
-    "nodes_present": CHECK_FAILED,
-    "data_nodes_minimum": TOO_FEW_NODES,
-    "indices_backed_up": NOT_BACKED_UP,
-}
+_RULE_ROWS = {"nodes_present": CHECK_FAILED, "data_nodes_minimum": TOO_FEW_NODES, "indices_backed_up": NOT_BACKED_UP}
 _BRIEF_END = 2000
 _SHOWN_MAX = 200
 

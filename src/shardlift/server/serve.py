@@ -102,12 +102,7 @@ class _Server(connections.Server):
         _warn(doubts)
 
 
-async def _serve(
-    settings: Settings,
-    work: Work,
-    readied: Readied,
-    make_app: Callable[[Service], FastAPI],
-) -> None:
+async def _serve(settings: Settings, work: Work, readied: Readied, make_app: Callable[[Service], FastAPI]) -> None:
     files = tls.server_files(settings)
     if files is not None:
         _warn(tls.check_files(files, settings.host, datetime.now(UTC)))

@@ -22,12 +22,7 @@ from shardlift.system.clock import Clock, SystemClock
 
 @asynccontextmanager
 async def open_service(
-    settings: Settings,
-    *,
-    backend: Backend,
-    clock: Clock | None = None,
-    role: str = "cli",
-    alone: bool = False,
+    settings: Settings, *, backend: Backend, clock: Clock | None = None, role: str = "cli", alone: bool = False
 ) -> AsyncIterator[Service]:
     """Open the service on the home of these settings, and make the home if it is missing.
 

@@ -151,9 +151,7 @@ class Operations:
         """Start the work. Raises BusyError while too many operations run."""
         running = sum(not one.ended.is_set() for one in self._known.values())
         if running >= _RUNNING_MAX:
-            raise BusyError(
-                f"{running} operations are already running on this server", remedy="wait for one of them to finish"
-            )
+            raise BusyError(f"{running} operations are already running on this server", remedy="wait for one to finish")
         progress = Progress(Operation(str(uuid.uuid4()), action, subject, self._clock.now()))
         self._known[progress.operation.id] = progress
         act = current_act()

@@ -16,13 +16,7 @@ from shardlift.access.rights import Right, guarded, needs
 from shardlift.access.sessions import Sessions
 from shardlift.config.home import home_id
 from shardlift.config.settings import Settings
-from shardlift.errors import (
-    DriverError,
-    EngineError,
-    NotFoundError,
-    RefusedError,
-    UsageError,
-)
+from shardlift.errors import DriverError, EngineError, NotFoundError, RefusedError, UsageError
 from shardlift.execution.backend import Backend
 from shardlift.hosts.activity import Activities
 from shardlift.hosts.kinds import kind_of
@@ -84,7 +78,7 @@ from shardlift.store.snapshot_objects import SnapshotObjectStore
 from shardlift.store.snapshots import SnapshotStore
 from shardlift.store.store import Store, require_idle
 from shardlift.system.clock import Clock
-from shardlift.text.printed import command
+from shardlift.text.remedy import advise
 from shardlift.watching.following import Follower
 from shardlift.watching.monitor import Monitor
 from shardlift.watching.presence import Presences
@@ -276,7 +270,7 @@ class Service:
                 f"the cluster {cluster.name} was created by Shardlift",
                 field="cluster",
                 value=cluster.name,
-                remedy=f"run `{command('shardlift cluster delete {}', cluster.name)}` to delete it with its data",
+                remedy=advise("run `shardlift cluster delete {}` to delete it with its data", cluster.name),
             )
         await require_idle(self.store.database, cluster)
 
@@ -539,8 +533,9 @@ def _may_delete(cluster: Cluster) -> None:
             f"Shardlift cannot delete {cluster.name}, because it is an adopted cluster",
             field="cluster",
             value=cluster.name,
-            remedy=f"run `{command('shardlift cluster forget {}', cluster.name)}` to remove it from Shardlift "
-            "without changing it",
+            remedy=advise(
+                "run `shardlift cluster forget {}` to remove it from Shardlift without changing it", cluster.name
+            ),
         )
 
 
@@ -551,7 +546,7 @@ def _require_ssh(cluster: Cluster, hosts: Hosts) -> None:
             f"Shardlift has no access to the hosts of {cluster.name}",
             field="cluster",
             value=cluster.name,
-            remedy=f"run `{command('shardlift cluster adopt {} URL --ssh USER@', cluster.name)}`"
+            remedy=advise("run `shardlift cluster adopt {} URL --ssh USER@`", cluster.name)
             if not isinstance(hosts, Provisioner)
-            else f"run `{command('shardlift cluster show {}', cluster.name)}` to see the nodes that Shardlift created",
+            else advise("run `shardlift cluster show {}` to see the nodes that Shardlift created", cluster.name),
         )

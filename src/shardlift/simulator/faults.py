@@ -7,7 +7,7 @@ from dataclasses import replace
 from shardlift.errors import BusyError, DriverError, NotFoundError, UsageError
 from shardlift.model import Fault, FaultKind
 from shardlift.simulator.clusters import SimulatedCluster
-from shardlift.text.printed import command
+from shardlift.text.remedy import advise
 
 FAULTS_MAX = 100
 
@@ -72,8 +72,7 @@ def fail_step(cluster: SimulatedCluster, node: str, order: int) -> None:
         fault.message or f"fault {fault.id} failed this sub-step",
         remedy="retry the task: this fault has expired"
         if left == 0
-        else f"run `{command('shardlift fault clear CLUSTER {}', fault.id)}`, then try again; otherwise it "
-        f"fails {more}",
+        else advise("run `shardlift fault clear CLUSTER {}`, then try again; otherwise it fails {}", fault.id, more),
     )
 
 

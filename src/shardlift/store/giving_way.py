@@ -13,9 +13,7 @@ from shardlift.store.tables import job
 
 
 def gave_way() -> BusyError:
-    return BusyError(
-        "the comparison was stopped to allow other work on the cluster", remedy="start it again afterwards"
-    )
+    return BusyError("the comparison was stopped to allow other work on the cluster", remedy="start it again later")
 
 
 async def give_way(database: Database, cluster_id: str, at: datetime) -> bool:

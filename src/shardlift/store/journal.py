@@ -120,8 +120,7 @@ class Journal:
         async with self._database.write(alone=False) as connection:
             lease = self.lease
             own = await connection.scalar(
-                _OWN_LEASE,
-                {"lease_cluster": lease.cluster_id, "lease_epoch": lease.epoch, "lease_owner": lease.owner},
+                _OWN_LEASE, {"lease_cluster": lease.cluster_id, "lease_epoch": lease.epoch, "lease_owner": lease.owner}
             )
             if own is None:
                 lease.lost = lease.taken = True

@@ -115,8 +115,7 @@ def require_sessions(one: psycopg.Connection[Any], other: psycopg.Connection[Any
     sessions = [connection.execute("SELECT pg_backend_pid()").fetchone() for connection in (one, other, one)]
     if sessions[0] != sessions[2] or sessions[0] == sessions[1]:
         raise UsageError(
-            "the connection pooler in front of PostgreSQL uses transaction pooling, but Shardlift requires session "
-            "pooling",
+            "the PostgreSQL connection pooler uses transaction pooling, but Shardlift requires session pooling",
             field="SHARDLIFT_DATABASE_URL",
             remedy="set pool_mode = session for this database in PgBouncer, or connect to PostgreSQL directly",
         )
@@ -265,10 +264,7 @@ async def _until_lost(connection: psycopg.AsyncConnection[Any]) -> AsyncIterator
             await pinging
 
 
-_REMEDY = (
-    "check that PostgreSQL is running and that SHARDLIFT_DATABASE_URL is correct; Shardlift then continues "
-    "automatically"
-)
+_REMEDY = "check that PostgreSQL is running and that SHARDLIFT_DATABASE_URL is correct; work then resumes"
 
 
 class _StoreErrors:

@@ -18,15 +18,7 @@ from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine, create_async_en
 from shardlift.config.home import rename, retire_database
 from shardlift.errors import UsageError
 from shardlift.store.database import STALL_S, Database, StoreError
-from shardlift.store.sqlite_schema import (
-    BUSY_TIMEOUT_S,
-    copy_file,
-    forget_copies,
-    is_empty,
-    is_older,
-    migrate,
-    update,
-)
+from shardlift.store.sqlite_schema import BUSY_TIMEOUT_S, copy_file, forget_copies, is_empty, is_older, migrate, update
 from shardlift.store.synchronous import OpenGate, SynchronousConnection
 
 _LOOK_TIMEOUT_S = 0.1

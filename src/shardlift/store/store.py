@@ -13,17 +13,7 @@ from sqlalchemy.exc import IntegrityError
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from shardlift.errors import BusyError, NotFoundError, RefusedError, UsageError
-from shardlift.model import (
-    Cluster,
-    ClusterStatus,
-    Node,
-    Policy,
-    StepStatus,
-    SubStep,
-    Task,
-    TaskKind,
-    TaskStatus,
-)
+from shardlift.model import Cluster, ClusterStatus, Node, Policy, StepStatus, SubStep, Task, TaskKind, TaskStatus
 from shardlift.model.job import JobKind
 from shardlift.model.task import NEW_IMAGE
 from shardlift.store.abandoned_history import IS_ROLLBACK, read_histories

@@ -8,7 +8,7 @@ from shardlift.model import Health, WaitKind
 from shardlift.summary.failure import cause_of
 from shardlift.summary.kept_files import kept_words
 from shardlift.summary.modes import choose_wording
-from shardlift.summary.of_cluster import too_old
+from shardlift.summary.of_cluster import describe_lost_shards, too_old
 from shardlift.summary.of_task import back_soon, closed_gates, ends_in_s
 from shardlift.summary.phase import Phase
 from shardlift.summary.standing import Standing, Trouble
@@ -26,10 +26,7 @@ def _trouble(one: Standing) -> tuple[str, str]:
     if one.trouble is Trouble.FLOODED:
         return "Disk full:", text("{} above the flood-stage watermark", some_are(one.seen.flooded))
     if one.trouble is Trouble.RED:
-        return (
-            "Red:",
-            f"{count(sum(one.seen.lost.values()), 'shard has', 'shards have')} no started copy, so some searches fail",
-        )
+        return "Red:", f"{describe_lost_shards(one)}, so some searches fail"
     cause = text("({})", message(cause_of(one.failure))) if one.failure and one.failure.node in one.down else ""
     return text("{} down", some_are(one.down)), cause
 

@@ -18,10 +18,7 @@ DOWNTIME, _DURATION = "Downtime", "Estimated duration"
 
 
 def costs(
-    cluster: Cluster,
-    reports: Sequence[CheckReport],
-    node_s: float | None,
-    range_s: tuple[float, float] | None = None,
+    cluster: Cluster, reports: Sequence[CheckReport], node_s: float | None, range_s: tuple[float, float] | None = None
 ) -> tuple[Fact, ...]:
     """Return what the plans of these hops need. Nothing if a rule forbids one of them.
 

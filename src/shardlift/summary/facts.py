@@ -12,7 +12,7 @@ from shardlift.planning.snapshots import LastSnapshots
 from shardlift.summary.data import Fact
 from shardlift.summary.phase import Phase
 from shardlift.summary.standing import Standing, Trouble
-from shardlift.summary.wording import ENGINES, count, ms, release, some, some_are, text, when
+from shardlift.summary.wording import ENGINES, count, ms, release, some_are, text, when
 
 _SLOWER = 1.5  # times as slow as before
 _SLOWER_MS = 20  # and by so much at least
@@ -24,8 +24,7 @@ def must_act(standing: Standing, *, may_act: bool, answer: str = "No", why: str 
     if standing.trouble is Trouble.SILENT:
         return Fact(label, "Yes", "The cluster is unreachable")
     if standing.down:
-        verb = "is" if len(standing.down) == 1 else "are"
-        return Fact(label, "Yes", text("{} {} down", some(standing.down), verb))
+        return Fact(label, "Yes", text("{} down", some_are(standing.down)))
     if standing.trouble is Trouble.RED:
         return Fact(label, "Yes", "The cluster is red")
     if standing.seen.flooded:
@@ -88,11 +87,8 @@ def _searches(now: Served | None, before: Served | None) -> str:
         return "Every shard has an available copy"
     if level is None:
         return text("Searches take {}", ms(took))
-    return text(
-        "Searches take {}, {}",
-        ms(took),
-        "as before" if ms(took) == ms(level) else text("compared with {} before", ms(level)),
-    )
+    earlier = "as before" if ms(took) == ms(level) else text("compared with {} before", ms(level))
+    return text("Searches take {}, {}", ms(took), earlier)
 
 
 def version(standing: Standing) -> Fact:
@@ -102,19 +98,14 @@ def version(standing: Standing) -> Fact:
         return Fact("Version", release(cluster.engine, cluster.version))
     before = next((node.from_version for node in task.plan.nodes if node.from_version), str(cluster.version))
     other = cluster.engine is not target.engine and task.status is not TaskStatus.SUCCESS
-    return Fact(
-        "Version",
-        f"{before} to {target.version}",
-        f"{f'{ENGINES[cluster.engine]} to ' if other else ''}{ENGINES[target.engine]}",
-    )
+    engines = f"{ENGINES[cluster.engine]} to {ENGINES[target.engine]}" if other else ENGINES[target.engine]
+    return Fact("Version", f"{before} to {target.version}", engines)
 
 
 def releases(standing: Standing) -> str:
     """Return which releases the nodes say that they run: `2 nodes run 3.8.0, and 4 run 2.19.4`."""
     found = sorted({node.release for node in standing.seen.nodes}, reverse=True)
     counts = [(sum(node.release == one for node in standing.seen.nodes), one[1]) for one in found]
-    if len(counts) == 1:
-        return f"{count(counts[0][0], 'node runs', 'nodes run')} {counts[0][1]}"
     return ", and ".join(f"{count(number, 'node runs', 'nodes run')} {one}" for number, one in counts)
 
 

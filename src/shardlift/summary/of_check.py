@@ -52,10 +52,8 @@ def upgrade_verdict(
         said = "All nodes of {} already run {}" if named else "{} is up to date with {}"
         detail = "" if named else "There is no known newer version within one upgrade."
         return Summary(State.OK, text(said, cluster.name, there), detail, facts=support(cluster, now))
-    wish, findings = (
-        upgrade_wish(goal, len(hops), downtime=hops[0].downtime),
-        [one for hop in hops for one in hop.findings],
-    )
+    wish = upgrade_wish(goal, len(hops), downtime=hops[0].downtime)
+    findings = [one for hop in hops for one in hop.findings]
     facts = (*needs, *way_back(cluster, hops, now, snapshot=snapshot), *support(cluster, now))
     found = verdict(cluster, wish, findings, facts, goal.reference)
     if not any(hop.blocking for hop in hops):
@@ -115,12 +113,8 @@ def existing_verdict(report: ExistingReport, *, named: bool = True) -> Summary:
     if (restart := restart_under_way(report.seen)) is not None:
         said = text("The nodes of {} appear to be restarting: {}", cluster.name, restart)
         remedy = "Wait until all nodes have rejoined and shard allocation is enabled, then check again."
-        return Summary(
-            State.NEEDS_OPERATOR,
-            said,
-            f"{remedy} If no restart is in progress, fix the following issues.",
-            steps=found.steps,
-        )
+        detail = f"{remedy} If no restart is in progress, fix the following issues."
+        return Summary(State.NEEDS_OPERATOR, said, detail, steps=found.steps)
     if report.check.blocking and report.refused:
         said = text("Shardlift cannot check {}: the account lacks a privilege", cluster.name)
         role = "shardlift cluster role"
@@ -174,11 +168,8 @@ def sorted_out(cluster: Cluster, findings: Iterable[Finding]) -> tuple[list[Foun
     by_hand = not cluster.driver or kind_of(cluster.driver).by_hand  # otherwise Shardlift minds these things
     warnings = [one for one in found if one["severity"] == Severity.WARN]
     to_mind = [one for one in warnings if by_hand and one["tag"] == FindingTag.NODE_WOULD_NOT_START]
-    return (
-        [one for one in found if one["severity"] == Severity.BLOCK],
-        to_mind,
-        [one for one in warnings if one not in to_mind],
-    )
+    blocks = [one for one in found if one["severity"] == Severity.BLOCK]
+    return blocks, to_mind, [one for one in warnings if one not in to_mind]
 
 
 def to_know(cluster: Cluster, findings: Iterable[Finding]) -> list[tuple[str, Found]]:

@@ -10,6 +10,7 @@ from shardlift.hosts.kinds import kind_of
 from shardlift.model import Cluster, ClusterStatus, EngineKind, Health, Image, TaskKind, Version, WaitKind
 from shardlift.model.containers import advise_adoption
 from shardlift.model.downtime import left_down
+from shardlift.model.upgrade_path import UpgradePath
 from shardlift.service.clusters.repairs import left_half_done
 from shardlift.summary.data import Action, ActionKind, Fact, State, Step, Summary
 from shardlift.summary.facts import must_act, releases, users
@@ -58,12 +59,7 @@ def idle_summary(standing: Standing, *more: Fact) -> Summary:
         speed = Fact("Latency", text("{} per search", ms(load.search_ms)), writes)
     runs = ("Two versions", releases(standing)) if mixed else (release(cluster.engine, cluster.version),)
     copies = missing or count(health.active_shards, "shard copy", "shard copies")
-    facts = (
-        Fact("Health", health.status.capitalize(), copies),
-        Fact("Version", *runs),
-        speed,
-        *more,
-    )
+    facts = (Fact("Health", health.status.capitalize(), copies), Fact("Version", *runs), speed, *more)
     failed = _last_failure(standing)
     if mixed and (rest := _upgrade_again(standing, "Upgrade the remaining nodes")):
         detail = joined(
@@ -103,7 +99,7 @@ def _incomplete(standing: Standing) -> Summary:
         else f"If `cluster delete` is no longer running, finish the deletion with `{delete}`."
     )
     action = Action(ActionKind.DELETE, "Delete the cluster", delete, cluster_id=cluster.id)
-    return Summary(State.NEEDS_OPERATOR, said, message(detail), (action,))
+    return Summary(State.NEEDS_OPERATOR, said, message(detail), (action,), detail_commands=(delete,))
 
 
 def trouble_summary(standing: Standing, *, may_act: bool) -> Summary:
@@ -114,13 +110,9 @@ def trouble_summary(standing: Standing, *, may_act: bool) -> Summary:
         said = text("{} has been unreachable since {}", cluster.name, when(seen.since or seen.at, standing.now))
         detail: str = message(sentence(cut(seen.problem)))
     elif standing.trouble is Trouble.RED:
-        said = text(
-            "{} is red: {} no started copy", cluster.name, count(sum(seen.lost.values()), "shard has", "shards have")
-        )
-        detail = text(
-            "Searches on the affected indices fail. All other indices are available.{}",
-            text(" {}.", down) if standing.down else "",
-        )
+        said = text("{} is red: {}", cluster.name, describe_lost_shards(standing))
+        also = text(" {}.", down) if standing.down else ""
+        detail = text("Searches on the affected indices fail. All other indices are available.{}", also)
     elif standing.trouble is Trouble.FLOODED:
         said = text("{}: {} above the flood-stage watermark", cluster.name, some_are(seen.flooded))
         detail = "The engine blocks writes to every index with a shard on a full disk. Searches still work."
@@ -140,6 +132,10 @@ def trouble_summary(standing: Standing, *, may_act: bool) -> Summary:
     steps = _make_room(standing) if standing.trouble is Trouble.FLOODED else _repairs(standing)
     summary = Summary(State.TROUBLE, said, detail, facts=facts, steps=tuple(steps))
     return summary if failure is None else replace(summary, log=around_cause(failure), cause=whole_cause(failure))
+
+
+def describe_lost_shards(standing: Standing) -> str:
+    return f"{count(sum(standing.seen.lost.values()), 'shard has', 'shards have')} no started copy"
 
 
 def _make_room(standing: Standing) -> Iterator[Step]:
@@ -240,33 +236,10 @@ def path_summary(
     so_far = f"Hop {path.begun} of {len(path.hops)} is done. " if path.begun else "No node has been changed. "
     version = Fact("Version", f"{cluster.version} to {goal.version if goal else 'the next one'}")
     if standing.phase is Phase.PATH_WAITS:
-        said, detail = (
-            text("{} is about to be upgraded to {}", cluster.name, there),
-            f"{so_far}Shardlift checks it first.",
-        )
-        if waits is not None and waits.kind is WaitKind.QUEUE:
-            said = text(
-                "{} will be upgraded to {} after {}",
-                cluster.name,
-                there,
-                waits.evidence.get("before", "another cluster"),
-            )
-            detail = "It starts automatically when that upgrade succeeds. Aborting that upgrade also aborts this one."
-        elif waits is not None:
-            said = text("{} will be upgraded to {} automatically", cluster.name, there)
-            opens = path.look_at if "window_opens" in waits.evidence else None
-            detail = text("{}Waiting for {}.", so_far, message(waits.reason))
-            if opens is not None:
-                at = at_time(opens, standing.now)
-                detail = text("{}Its maintenance window opens {}. The snapshot is taken then.", so_far, at)
-        return Summary(
-            State.WAITING, said, detail, facts=(must_act(standing, may_act=may_act), users(standing), version)
-        )
-    facts = (
-        must_act(standing, may_act=may_act, answer="Yes", why="The upgrade can wait indefinitely"),
-        users(standing),
-        version,
-    )
+        facts = (must_act(standing, may_act=may_act), users(standing), version)
+        return Summary(State.WAITING, *_describe_path_wait(standing, path, there, so_far), facts=facts)
+    act = must_act(standing, may_act=may_act, answer="Yes", why="The upgrade can wait indefinitely")
+    facts = (act, users(standing), version)
     resume = command("shardlift route resume {}", cluster.name)
     retry = Action(ActionKind.RESUME_PATH, "Try again", resume, main=True, cluster_id=cluster.id)
     summary = Summary(State.NEEDS_OPERATOR, "", actions=(retry,), facts=facts)
@@ -278,13 +251,11 @@ def path_summary(
     found = findings if isinstance(findings, list) else []
     if too_old(standing) and not path.reindex:
         indices = count(old_indices or len(found), "index is", "indices are")
-        who, can = (
-            ("you", "Shardlift can") if may_rebuild else ("an administrator", "An administrator can have Shardlift")
-        )
+        who = "you" if may_rebuild else "an administrator"
+        can = "Shardlift can" if may_rebuild else "An administrator can have Shardlift"
         ask = must_act(standing, may_act=may_act, answer="Yes", why="Ask an administrator")
-        how = command(
-            "shardlift reindex {} --for {}", cluster.name, goal.reference if goal else path.hops[path.begun].image_id
-        )
+        image = goal.reference if goal else path.hops[path.begun].image_id
+        how = command("shardlift reindex {} --for {}", cluster.name, image)
         rebuild = Action(ActionKind.REBUILD_FOR_PATH, "Rebuild and continue", how, main=True, cluster_id=cluster.id)
         return replace(
             summary,
@@ -300,4 +271,20 @@ def path_summary(
         sentence=text("{} is waiting for {}: it cannot be upgraded to {} yet", cluster.name, you, there),
         detail=text("{}{}{}", so_far, "" if found else text("{} ", message(sentence(waits.reason))), again),
         steps=todo[:_TODO_MAX],
+        detail_commands=() if found else tuple(one for one in waits.commands if one in waits.reason),
     )
+
+
+def _describe_path_wait(standing: Standing, path: UpgradePath, target: str, so_far: str) -> tuple[str, str]:
+    """Return the sentence and the detail for an upgrade path that continues automatically."""
+    name, waits = standing.cluster.name, path.waits
+    if waits is None:
+        return text("{} is about to be upgraded to {}", name, target), f"{so_far}Shardlift checks it first."
+    if waits.kind is WaitKind.QUEUE:
+        said = text("{} will be upgraded to {} after {}", name, target, waits.evidence.get("before", "another cluster"))
+        return said, "It starts automatically when that upgrade succeeds. Aborting that upgrade also aborts this one."
+    said = text("{} will be upgraded to {} automatically", name, target)
+    if path.look_at is not None and "window_opens" in waits.evidence:
+        opens = at_time(path.look_at, standing.now)
+        return said, text("{}Its maintenance window opens {}. The snapshot is taken then.", so_far, opens)
+    return said, text("{}Waiting for {}.", so_far, message(waits.reason))

@@ -153,11 +153,8 @@ def running_comparison(jobs: Sequence[Job], now: datetime) -> Iterator[Fact]:
     """Yield why a second engine runs on a host."""
     for job in jobs:
         if job.comparison is not None and job.ended_at is None:
-            where = text(
-                "with {}, in a sandbox on the host of {}",
-                release_name(job.comparison.target),
-                named(job.comparison.node),
-            )
+            target = release_name(job.comparison.target)
+            where = text("with {}, in a sandbox on the host of {}", target, named(job.comparison.node))
             yield Fact("comparison", where, text("started {}", at_time(job.created_at, now)))
 
 

@@ -57,12 +57,11 @@ def task_summary(standing: Standing, records: Sequence[AuditRecord], *, may_act:
 
 def ends_in_s(standing: Standing) -> float | None:
     """Return the seconds until the end, if it comes without a person and without luck."""
-    known = standing.phase in {Phase.RUNS, Phase.WINDOW} and standing.trouble is None and standing.eta is not None
     task = standing.task
-    asks = task is not None and (
-        task.policy.by_hand or task.plan.downtime or (task.policy.canary and not task.approved)
-    )
-    return standing.eta.left_s if known and standing.eta is not None and not asks else None
+    if task is None or standing.phase not in {Phase.RUNS, Phase.WINDOW} or standing.trouble is not None:
+        return None
+    asks = task.policy.by_hand or task.plan.downtime or (task.policy.canary and not task.approved)
+    return None if asks or standing.eta is None else standing.eta.left_s
 
 
 def back_soon(standing: Standing) -> str:
@@ -134,17 +133,15 @@ class _Teller:
     def _by(self, action: str) -> AuditRecord | None:
         return next((one for one in self.records if one.action == action and one.accepted), None)
 
+    def _requester(self, action: str) -> str:
+        return record.who if (record := self._by(action)) else "an operator"
+
     def _summary(
         self, said: str, detail: str, third: Fact, *actions: Action, act: str = "No", why: str = ""
     ) -> Summary:
         standing = self.standing
-        facts = (
-            must_act(standing, may_act=self.may_act, answer=act, why=why),
-            users(standing),
-            third,
-            version(standing),
-        )
-        return Summary(standing.state, said, detail, actions, facts)
+        first = must_act(standing, may_act=self.may_act, answer=act, why=why)
+        return Summary(standing.state, said, detail, actions, (first, users(standing), third, version(standing)))
 
     def _after(self, label: str, why: str) -> Fact:
         eta = self.standing.eta
@@ -226,20 +223,15 @@ class _Teller:
         return Fact("Speed", text("{} per node", span(each_s)), text("{} since {}", done, when(task.begun_at, now)))
 
     def pauses(self) -> Summary:
-        by, current = self._by("pause"), self.task.current
+        current = self.task.current
         where = text("after {}", some(current)) if current else "before the next node"
-        said = text("{} will pause {}, as requested by {}", self._name, where, by.who if by else "an operator")
+        said = text("{} will pause {}, as requested by {}", self._name, where, self._requester("pause"))
         third = Fact("Next", "Paused", "until it is resumed")
         return self._summary(said, self._now(), third, self._action(ActionKind.RESUME))
 
     def ends(self) -> Summary:
-        by = self._by("abort")
-        said = text(
-            "{}: aborting the {} at the next safe point, as requested by {}",
-            self._name,
-            self._noun,
-            by.who if by else "an operator",
-        )
+        who = self._requester("abort")
+        said = text("{}: aborting the {} at the next safe point, as requested by {}", self._name, self._noun, who)
         now = self._now() if self.task.current else "No node is in progress."
         return self._summary(said, now, Fact("Next", "Shardlift restores all settings"))
 
@@ -258,18 +250,14 @@ class _Teller:
         opens = at_time(at, now) if (at := self.standing.opens_at) else "later"
         hours = " or ".join(map(str, task.policy.windows))
         third = Fact("Nodes remaining", str(self._left), "Each starts only during a maintenance window")
-        return self._summary(
-            text("{} will {} automatically {}", self._name, self._goes_on, opens),
-            f"Waiting for its maintenance window: {hours}.",
-            third,
-        )
+        said = text("{} will {} automatically {}", self._name, self._goes_on, opens)
+        return self._summary(said, f"Waiting for its maintenance window: {hours}.", third)
 
     def limits(self) -> Summary:
         gates = self.task.policy.gates
         third = Fact("Timeout", "The task pauses", text("after {}", roughly(gates.wait_timeout_s)) if gates else "")
-        return self._summary(
-            text("{} will {} automatically when its gates open", self._name, self._goes_on), self._over_limits(), third
-        )
+        said = text("{} will {} automatically when its gates open", self._name, self._goes_on)
+        return self._summary(said, self._over_limits(), third)
 
     def _over_limits(self) -> str:
         found = self.task.waits.evidence.get("findings") if self.task.waits else None
@@ -297,11 +285,8 @@ class _Teller:
         one, since = named(node), self.task.steps_of(node)[SubStep.CLUSTER_REJOIN].begin or standing.now
         evidence = {} if self.task.waits is None else self.task.waits.evidence
         empty = evidence.get("copies_held") == 0
-        detail = text(
-            "{} It has been waiting since {}.",
-            "It holds no data yet, so no data is at risk." if empty else "It receives no shards until then.",
-            when(since, standing.now),
-        )  # fmt: skip
+        risk = "It holds no data yet, so no data is at risk." if empty else "It receives no shards until then."
+        detail = text("{} It has been waiting since {}.", risk, when(since, standing.now))
         then = count(self._left - 1, "more node")
         approve = self._action(ActionKind.APPROVE, text("Approve {}", named(node)), main=True)
         third = self._after("After approval", then)
@@ -331,11 +316,9 @@ class _Teller:
         words = todo if len(commands) != 1 else todo.replace(f"`{commands[0]}`", "the command below")
         came_back = "came_back_as" in waits.evidence
         if away_nodes(self.task).get(node) is not Absence.DUE and not came_back:
-            said, again = (
-                text("{} is waiting for {} to rejoin", self._name, one),
-                f"If the work on its host was interrupted, {words}.",
-            )
-            summary = self._summary(said, message(again), third, act="Only if it does not rejoin")
+            said = text("{} is waiting for {} to rejoin", self._name, one)
+            again = message(f"If the work on its host was interrupted, {words}.")
+            summary = self._summary(said, again, third, act="Only if it does not rejoin")
             return replace(summary, commands=commands)
         words = f"it rejoined with its old version: {words}" if came_back else words
         said = text("{}: {} on {}", asks, "run this command" if commands else "complete this step", one)
@@ -372,13 +355,9 @@ class _Teller:
         one, cause, log = named(row.node), cause_of(row), log_of(row)
         said = text("{}: {} {}. {}", self._name, one, what_failed(row), message(sentence(cause).removesuffix(".")))
         runs = next((node.version for node in standing.seen.nodes if node.name == row.node), None)
-        state = (
-            text("{} is down.", one)
-            if row.node in standing.down
-            else text("{} is running {}.", one, runs)
-            if runs
-            else ""
-        )
+        state = text("{} is running {}.", one, runs) if runs else ""
+        if row.node in standing.down:
+            state = text("{} is down.", one)
         if standing.seen.health is None and left_down(self.task) and (since := down_since(self.task)):
             state = text("The cluster went down {}, and is still down.", at_time(since, standing.now))
         detail = text("The {} has stopped. {}", self._noun, state)
@@ -428,11 +407,9 @@ class _Teller:
         now = "" if standing.superseded or standing.seen.health is None else f"Currently, {releases(standing)}."
         label = "Upgrade the remaining nodes" if standing.done else "Plan a new upgrade"
         rest = check_upgrade(standing.cluster, label, standing.reference or task.image_id)
-        actions = (
-            (rest,) if task.kind is TaskKind.UPGRADING and not (standing.superseded or standing.cluster.kept) else ()
-        )
-        detail = joined((ended, cause, now))
-        summary = self._summary(said, detail, Fact("Nodes done", done), *actions)
+        can_continue = task.kind is TaskKind.UPGRADING and not (standing.superseded or standing.cluster.kept)
+        actions = (rest,) if can_continue else ()
+        summary = self._summary(said, joined((ended, cause, now)), Fact("Nodes done", done), *actions)
         return replace(summary, state=State.UNKNOWN if standing.trouble is None else State.TROUBLE)
 
     def _moved(self) -> Fact:
@@ -456,13 +433,8 @@ class _Teller:
             result += f". Nodes rejected {count(refused, 'request')}" if refused else ". No requests were rejected"
         by, ended = next((one for one in reversed(self.records) if one.accepted), None), task.ended_at or standing.now
         who = by.who if by is not None and by.begins else self._wording.requester
-        detail = text(
-            "{} started the {} {}. It finished {}.",
-            who,
-            self._noun,
-            at_time(task.created_at, standing.now),
-            at_time(ended, standing.now),
-        )
+        started, finished = at_time(task.created_at, standing.now), at_time(ended, standing.now)
+        detail = text("{} started the {} {}. It finished {}.", who, self._noun, started, finished)
         took_s = (ended - (task.begun_at or task.created_at)).total_seconds()
         facts = [
             Fact("Duration", span(took_s), nodes),

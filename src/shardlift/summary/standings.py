@@ -29,7 +29,6 @@ from shardlift.store.time_series import series_of
 from shardlift.summary.phase import Phase
 from shardlift.summary.standing import Standing, last_turn
 from shardlift.watching.monitor import FRESH_S, OLD_S, Reading
-from shardlift.work.checking.earlier_tasks import usual_node_s
 
 _WAYS_BACK_MAX = 20
 
@@ -178,11 +177,6 @@ async def survey(service: Service, standing: Standing) -> Survey | None:
         return None
     members = frozenset(node.ephemeral_id for node in standing.seen.nodes)
     return await service.monitor.kept(("survey", standing.cluster.id, hash(members)), ask, OLD_S / 2)
-
-
-async def usual_restart_s(service: Service, cluster: Cluster) -> float | None:
-    """Return how long a node took in the cluster's last good task."""
-    return await usual_node_s(service.store, cluster)
 
 
 def releases_for(service: Service, cluster: Cluster) -> list[tuple[Image, int]]:

@@ -90,15 +90,12 @@ def node_lines(standing: Standing, elected: str | None) -> list[NodeLine]:
             state, now = State.TROUBLE, joined(("above the flood stage", now), ", ")
         elif node is None:
             now = "spare node" if task and any(one.spare == name for one in task.plan.nodes) else "not adopted"
+        roles = sorted(member.roles) if member else node.roles if node else ()
         lines.append(
             NodeLine(
                 name=name,
                 zone=node.zone if node else "",
-                roles=main_roles(sorted(member.roles))
-                if member
-                else main_roles(node.roles)
-                if node and node.roles
-                else "",
+                roles=main_roles(roles) if member or roles else "",
                 version=None if member is None else str(member.version),
                 heap_percent=None if member is None else member.heap_used_percent,
                 disk_percent=_disk_percent(member),

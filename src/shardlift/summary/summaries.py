@@ -19,8 +19,9 @@ from shardlift.summary.of_comparison import last_comparison
 from shardlift.summary.of_task import task_summary
 from shardlift.summary.phase import Phase
 from shardlift.summary.standing import Standing
-from shardlift.summary.standings import image_of, usual_restart_s, with_way_back
+from shardlift.summary.standings import image_of, with_way_back
 from shardlift.watching.monitor import OLD_S, Reading
+from shardlift.work.checking.earlier_tasks import usual_node_s
 from shardlift.work.checking.reports import CheckReport
 
 _RECORDS_MAX = 200
@@ -80,7 +81,7 @@ async def of_upgrade_check(
     if hops[0].plan is not None and any(node.repair for node in hops[0].plan.nodes):
         last = (await service.newest_tasks([cluster.id])).get(cluster.id)
         causes = {row.node: cause_of(row) for row in (last.steps if last else ()) if row.status is StepStatus.FAILED}
-    needs, now = costs(cluster, hops, await usual_restart_s(service, cluster)), service.clock.now()
+    needs, now = costs(cluster, hops, await usual_node_s(service.store, cluster)), service.clock.now()
     if service.backend.hosts(cluster).inspects:
         first = service.backend.target(cluster, hops[0].image_id)
         needs = (*needs, last_comparison(cluster, first, await service.comparisons.latest(cluster), now))
@@ -89,7 +90,7 @@ async def of_upgrade_check(
 
 async def of_move_check(service: Service, cluster: Cluster, request: Move, report: CheckReport) -> Summary:
     """Return the verdict on a restart, a replacement or a change of zones."""
-    needs = costs(cluster, [report], await usual_restart_s(service, cluster))
+    needs = costs(cluster, [report], await usual_node_s(service.store, cluster))
     return move_verdict(cluster, request, report, service.clock.now(), needs)
 
 

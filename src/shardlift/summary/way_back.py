@@ -40,11 +40,8 @@ def _first(cluster: Cluster, hops: Sequence[CheckReport]) -> Fact | None:
         why = "The hosts cannot save rollback data" if cluster.id else "Adopt the cluster with host access to get one"
         return Fact(_WAY_BACK, "Not available", why, warns=True)
     by_url = not cluster.id and all(node.image_id != check.image_id for node in cluster.nodes)
-    return (
-        Fact(_WAY_BACK, "Reject the canary before approving it", "Adopt the cluster to use a canary")
-        if by_url
-        else None
-    )
+    with_adoption = Fact(_WAY_BACK, "Reject the canary before approving it", "Adopt the cluster to use a canary")
+    return with_adoption if by_url else None
 
 
 def from_snapshot(

@@ -8,10 +8,9 @@ from __future__ import annotations
 
 import json
 import re
-import shlex
 from urllib.parse import quote
 
-from shardlift.text.remedy import Remedy
+from shardlift.text.remedy import Remedy, quote_word
 
 _USUAL = re.compile(r"[\w.:-]+")
 
@@ -46,16 +45,4 @@ def request(template: str, *names: str, body: object = None) -> str:
 
 def command(template: str, *words: object) -> str:
     """Return a command for a shell: `command("shardlift task show {}", task_id)`. Each `{}` gets one word, quoted."""
-    return template.format(*(_word(str(word)) for word in words))
-
-
-def _word(text: str) -> str:
-    if text.isprintable():
-        return shlex.quote(text)
-    return f"$'{''.join(map(_escaped, text))}'"  # a shell replaces such escapes by the bytes
-
-
-def _escaped(one: str) -> str:
-    if one.isprintable():
-        return f"\\{one}" if one in "'\\" else one
-    return "".join(f"\\{byte:03o}" for byte in one.encode("utf-8", "surrogatepass"))
+    return template.format(*map(quote_word, words))

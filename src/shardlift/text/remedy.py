@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Self
 
@@ -36,12 +37,14 @@ def join_remedies(separator: str, parts: Iterable[str]) -> Remedy:
 def advise(template: str, *values: object) -> Remedy:
     """Fill each `{}` with a value. Backticks in the template mark a command; those in a value are only text.
 
-    A span of one or two words, such as `task approve`, only names something, unless it starts with `shardlift`.
+    A span of one or two words, such as `task approve`, only names something, unless it starts with `shardlift`. In
+    such a command, each value is quoted as one word.
     """
     remaining, parts = iter(values), []
     for position, span in enumerate(template.split("`")):
         first, *others = span.split("{}")
-        part = join_remedies("", (first, *(one for rest in others for one in (_to_text(next(remaining)), rest))))
+        fill = quote_word if position % 2 and span.startswith("shardlift ") else _to_text
+        part = join_remedies("", (first, *(one for rest in others for one in (fill(next(remaining)), rest))))
         is_command = position % 2 and (part.count(" ") > 1 or part.startswith("shardlift "))
         parts.append(Remedy(part, [str(part)]) if is_command else part)
     return join_remedies("`", parts)
@@ -79,3 +82,17 @@ def list_findings(document: Mapping[str, Any]) -> list[dict[str, Any]]:
     if (commands := document.get("commands")) is None:
         return list(findings)
     return [{**one, "commands": [line for line in commands if line in one["remedy"]]} for one in findings]
+
+
+def quote_word(word: object) -> str:
+    """Quote one word for a shell."""
+    text = str(word)
+    if text.isprintable():
+        return shlex.quote(text)
+    return f"$'{''.join(map(_escaped, text))}'"  # a shell replaces such escapes by the bytes
+
+
+def _escaped(one: str) -> str:
+    if one.isprintable():
+        return f"\\{one}" if one in "'\\" else one
+    return "".join(f"\\{byte:03o}" for byte in one.encode("utf-8", "surrogatepass"))

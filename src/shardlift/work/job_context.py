@@ -10,6 +10,7 @@ from shardlift.execution.context import AbortedError
 from shardlift.model import Cluster, Image, Wait, WaitKind
 from shardlift.model.job import Job
 from shardlift.store.jobs import JobJournal, JobStore
+from shardlift.text.remedy import get_commands
 from shardlift.work.admission import Admission
 from shardlift.work.comparison.private import Private
 from shardlift.work.snapshots import Snapshots
@@ -42,6 +43,7 @@ class JobContext:
     def blocked(self, image: Image, reason: str, again_s: float, **evidence: object) -> Wait:
         """Return the wait of a hop that needs a person."""
         names = {"cluster": self.cluster.name, "image": image.reference}
+        evidence |= {"commands": list(commands)} if (commands := get_commands(reason)) else {}
         return Wait(WaitKind.HOP_BLOCKED, reason, names | evidence, self.in_s(again_s))
 
     async def unless_aborted(self, job: Job) -> None:
@@ -52,4 +54,4 @@ class JobContext:
 
 
 def with_remedy(error: ShardliftError) -> str:
-    return f"{error.message}; remedy: {error.remedy}" if error.remedy else error.message
+    return error.message + "; remedy: " + error.remedy if error.remedy else error.message

@@ -19,7 +19,7 @@ from shardlift.model.job import Job
 from shardlift.model.requests import upgrade_intent
 from shardlift.planning.paths.reindexing import plan_rebuilds, too_old, useless
 from shardlift.store.database import StoreError
-from shardlift.text.printed import command
+from shardlift.text.remedy import advise
 from shardlift.work.checking.check import check_before_hosts
 from shardlift.work.job_context import AFTER_FAILURE_S, JobContext, with_remedy
 from shardlift.work.rebuild_index import Reindexing
@@ -39,9 +39,11 @@ async def find_old_indices(backend: Backend, cluster: Cluster, image: Image) -> 
         if problem is not None:
             raise RefusedError(
                 f"{image.reference} could not open the new indices of cluster {cluster.name} either: {problem}",
-                remedy="upgrade to an intermediate version first: "
-                f"`{command('shardlift check {} --to {}', cluster.name, image.reference)}` shows an upgrade "
-                "path",
+                remedy=advise(
+                    "upgrade to an intermediate version first: `shardlift check {} --to {}` shows an upgrade path",
+                    cluster.name,
+                    image.reference,
+                ),
             )
         bodies = {}
         for index in old:
@@ -79,7 +81,7 @@ async def old_indices(ctx: JobContext, job: Job) -> Wait | None:
     except (FencedError, StoreError, AbortedError):
         raise
     except ShardliftError as error:
-        reason = f"Shardlift could not rebuild indices for {image.reference}: {with_remedy(error)}"
+        reason = f"Shardlift could not rebuild indices for {image.reference}: " + with_remedy(error)
         waits = ctx.blocked(image, reason, AFTER_FAILURE_S)
         await give_up_rebuilds(ctx, job)
     if not await ctx.journal.job_rebuilds(job.id, ()):

@@ -31,6 +31,7 @@ from shardlift.planning.restoring.lifecycle import ILM_POLICY, ISM_OFF, Assignme
 from shardlift.planning.restoring.selection import SYSTEM
 from shardlift.store.leases import Lease
 from shardlift.text.printed import command, named
+from shardlift.text.remedy import advise
 
 _POLICIES = (ObjectKind.ILM_POLICY, ObjectKind.ISM_POLICY)
 _FIRST_TYPELESS = Version(7, 0, 0)
@@ -68,7 +69,7 @@ class Completion:
             )
         except EngineError as error:
             unchecked = f"cannot check templates, pipelines, policies and aliases: {error.message}"
-            return RestoreReport(warnings=(f"{unchecked}. Run `{self._resume_command()}`",))
+            return RestoreReport(warnings=(advise("{}. Run `{}`", unchecked, self._resume_command()),))
         assignments = [*find_assignments(fresh, saved, current, int(now.timestamp() * 1000))]
         unsafe = {(one.kind, one.policy) for one in assignments if one.deletes and not await self._suspend(one)}
         needed, absent = missing_dependencies(restored, saved, current), absent_objects(saved, current)
@@ -118,7 +119,7 @@ class Completion:
         if error := await self._attempt(suspend()):
             reason = f"the {kind_label(one.kind)} {named(one.policy)} is about to delete it: {error.message}"
             self._missing.insert(
-                0, Missing("lifecycle_suspension", one.index, reason, f"immediately send {one.suspend_request()}")
+                0, Missing("lifecycle_suspension", one.index, reason, "immediately send " + one.suspend_request())
             )
             return False
         self._suspended.append(Suspension(one.index, one.policy, one.resume_request()))
@@ -169,14 +170,17 @@ class Completion:
         if skipped := [one for one in saved.unreadable if "ISM" in one]:
             found.append(f"Shardlift's account could not read the {' and '.join(skipped)} when it took this snapshot")
         if any("ISM" in one for one in current.unreadable):
-            remedy = f"if ISM's own index is available, {self._remedy(HTTPStatus.FORBIDDEN)}"
-            found.append(f"cannot check whether ISM will delete the restored indices; {remedy}")
+            remedy = "if ISM's own index is available, " + self._remedy(HTTPStatus.FORBIDDEN)
+            found.append("cannot check whether ISM will delete the restored indices; " + remedy)
         return found
 
     def _remedy(self, status: int | None) -> str:
-        roles = command("shardlift cluster role {} --upgrade", self.oldest.engine)
-        first = f"add the role shardlift_restore from `{roles}`" if status == HTTPStatus.FORBIDDEN else "fix the cause"
-        return f"{first}, then run `{self._resume_command()}`"
+        first = "fix the cause"
+        if status == HTTPStatus.FORBIDDEN:
+            first = advise(
+                "add the role shardlift_restore from `shardlift cluster role {} --upgrade`", self.oldest.engine
+            )
+        return advise("{}, then run `{}`", first, self._resume_command())
 
     def _resume_command(self) -> str:
         return command("shardlift snapshot restore {} {} --indices {}", self.target.name, self.snapshot, NO_INDICES)

@@ -142,8 +142,11 @@ class Overwrite:
             if self.clock.elapsed_s() > end_s:
                 raise BusyError(
                     f"the safety snapshot {name} is still running, so nothing was replaced",
-                    remedy=f"repeat the restore when `{listing}` shows that it has finished; the next safety "
-                    "snapshot copies only the changes",
+                    remedy=advise(
+                        "repeat the restore when `{}` shows that it has finished; the next safety snapshot copies "
+                        "only the changes",
+                        listing,
+                    ),
                 )
             await self.clock.sleep(_POLL_S)
             repository, snapshot = await own_snapshot(self.target, self.engine, name)
@@ -165,10 +168,12 @@ class Overwrite:
     def _refusal(self, action: str, error: EngineError) -> ShardliftError:
         if error.may_pass:
             return error
-        roles = command("shardlift cluster role {} --upgrade", self.target.engine)
         return RefusedError(
             f"cannot {action}, so nothing was replaced: {error.message}",
-            remedy=f"grant Shardlift's account the role shardlift_restore, which `{roles}` prints"
+            remedy=advise(
+                "grant the account the role shardlift_restore from `shardlift cluster role {} --upgrade`",
+                self.target.engine,
+            )
             if error.status == HTTPStatus.FORBIDDEN
             else "fix the cause; or restore under new names with --rename 'restored-*'",
         )

@@ -47,6 +47,7 @@ from shardlift.store.store import Store
 from shardlift.system.clock import Clock
 from shardlift.text.printed import command, named
 from shardlift.text.readable import some
+from shardlift.text.remedy import advise
 from shardlift.work.admission import Patience
 from shardlift.work.restore_completion import Completion
 from shardlift.work.restore_overwrite import Overwrite
@@ -181,7 +182,7 @@ class Restores:
             try:
                 plan = plan_restore(contents, indices, renaming, taken, context)
             except IncompleteError as error:
-                error.remedy = f"{error.remedy}{await _newest_complete(engine, repository, error.indices)}"
+                error.remedy = (error.remedy or "") + await _newest_complete(engine, repository, error.indices)
                 raise
             require_room(plan, target.name, nodes, settings)
             overwrite = Overwrite(self._snapshots, self._clock, engine, lease, target, plan, taken, streams)
@@ -212,8 +213,13 @@ class Restores:
                     snapshot = next((one for one in marked if one.name == snapshot.name), snapshot)
         except EngineError as error:
             if error.may_pass and target.id != source.id:
-                instead = command("shardlift snapshot restore {} {}", target.name, ref)
-                error.remedy = f"if {source.name} is lost, `{instead}` searches the repositories of {target.name}"
+                error.remedy = advise(
+                    "if {} is lost, `shardlift snapshot restore {} {}` searches the repositories of {}",
+                    source.name,
+                    target.name,
+                    ref,
+                    target.name,
+                )
             raise
         return repository, snapshot
 
@@ -268,12 +274,12 @@ def _require_finished(snapshot: SnapshotSeen, source: Cluster) -> None:
     if snapshot.state is SnapshotState.RUNNING:
         raise BusyError(
             f"the snapshot {named(snapshot.name)} is still running",
-            remedy=f"wait until `{shows}` shows that it has finished",
+            remedy=advise("wait until `{}` shows that it has finished", shows),
         )
     if snapshot.state is SnapshotState.FAILED:
         raise RefusedError(
             f"the snapshot {named(snapshot.name)} failed, or its files are missing",
-            remedy=f"`{shows}` lists the other snapshots",
+            remedy=advise("`{}` lists the other snapshots", shows),
         )
 
 
@@ -325,15 +331,18 @@ async def _ordered(
                 "--client-cert",
             ) from None
         if error.status == HTTPStatus.FORBIDDEN:
-            role = command("shardlift cluster role {} --upgrade", target.engine)
-            remedy = f"grant the account of {target.name} the roles that `{role}` prints"
+            remedy = advise(
+                "grant the account of {} the roles that `shardlift cluster role {} --upgrade` prints",
+                target.name,
+                target.engine,
+            )
             raise RefusedError(f"{target.name} rejected the restore: {error.message}", remedy=remedy) from None
         # The names were free. If they come from the snapshot now, only the answer was lost.
         restored = {one.index for one in (await engine.restores.seen()).restored if one.snapshot == order.snapshot}
         if plan.names and restored.issuperset(plan.indices.values()) and await _are_open(engine, plan.replaced):
             return plan
         if error.status != HTTPStatus.BAD_REQUEST:
-            error.remedy = f"it may still start: check `{command('shardlift snapshot list {}', target.name)}`"
+            error.remedy = advise("it may still start: check `shardlift snapshot list {}`", target.name)
             raise
         if order.aliases and "alias" in error.message:  # one has the name of an index
             return await _ordered(engine, lease, replace(order, aliases=False), replace(plan, aliases=False), target)

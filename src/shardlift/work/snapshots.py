@@ -39,8 +39,9 @@ from shardlift.store.snapshots import AutomaticSnapshots, Note, SnapshotStore
 from shardlift.store.store import Store, require_free
 from shardlift.store.way_back import WayBackJournal
 from shardlift.system.clock import Clock
-from shardlift.text.printed import command, named
+from shardlift.text.printed import named
 from shardlift.text.readable import some
+from shardlift.text.remedy import advise
 from shardlift.work.repository_rotation import Rotation, rotate_repositories
 
 _SNAPSHOTS_MAX = 500
@@ -271,7 +272,7 @@ class Snapshots:
                 f"cluster {cluster.name} is taking the snapshot {running}",
                 field="cluster",
                 value=cluster.id,
-                remedy=f"wait until `{command('shardlift snapshot list {}', cluster.name)}` shows that it has finished",
+                remedy=advise("wait until `shardlift snapshot list {}` shows that it has finished", cluster.name),
             )
         names = {one.name for one in listed}
         if name in names:
@@ -350,8 +351,12 @@ class Snapshots:
                 f"Shardlift has already taken {own} snapshots of {cluster.name}",
                 field="name",
                 value=name,
-                remedy=f"list them with `{command('shardlift snapshot list {}', cluster.name)}`, and permanently "
-                f"delete an old one with `{command('shardlift snapshot delete {} NAME', cluster.name)}`",
+                remedy=advise(
+                    "list them with `shardlift snapshot list {}`, and permanently delete an old one with "
+                    "`shardlift snapshot delete {} NAME`",
+                    cluster.name,
+                    cluster.name,
+                ),
             )
 
     async def _add_repository(self, lease: Lease, cluster: Cluster, engine: Engine) -> None:
@@ -373,8 +378,11 @@ class Snapshots:
                 raise
             raise NoRepositoryError(
                 f"the nodes of cluster {cluster.name} cannot write snapshots: path.repo does not include {folder}",
-                remedy=f"add {folder} to path.repo in each node's configuration, and run "
-                f"`{command('shardlift restart {}', cluster.name)}`; an upgrade also adds it",
+                remedy=advise(
+                    "add {} to path.repo on each node, and run `shardlift restart {}`; an upgrade also adds it",
+                    folder,
+                    cluster.name,
+                ),
             ) from None
 
     async def _automatic(self, cluster: Cluster, engine: Engine, *more: str) -> tuple[Snapshot, ...]:
@@ -440,7 +448,7 @@ def _unknown(cluster: Cluster, known: Sequence[Snapshot], ref: str) -> NotFoundE
         f"cluster {cluster.name} has no snapshot {ref!r}",
         field="snapshot",
         value=ref,
-        remedy=f"{hint}`{command('shardlift snapshot list {}', cluster.name)}` lists all snapshots",
+        remedy=advise("{}`shardlift snapshot list {}` lists all snapshots", hint, cluster.name),
     )
 
 

@@ -12,23 +12,13 @@ from shardlift.errors import BusyError, DriverError, FencedError, RefusedError, 
 from shardlift.execution.context import AbortedError
 from shardlift.execution.preparation import preparing
 from shardlift.execution.supervision import supervised
-from shardlift.model import (
-    Cluster,
-    Finding,
-    Image,
-    Severity,
-    SnapshotState,
-    TaskStatus,
-    Wait,
-    WaitKind,
-    next_opening,
-)
+from shardlift.model import Cluster, Finding, Image, Severity, SnapshotState, TaskStatus, Wait, WaitKind, next_opening
 from shardlift.model.finding import FindingTag
 from shardlift.model.job import Job, JobStatus
 from shardlift.model.requests import upgrade_intent
 from shardlift.planning.rules.lists import HOST_RULES
 from shardlift.store.database import StoreError
-from shardlift.text.printed import command
+from shardlift.text.remedy import Remedy, advise
 from shardlift.work.job_context import AFTER_FAILURE_S, AGAIN_S, JobContext, with_remedy
 
 _SNAPSHOT_POLL_S, _REST_POLL_S = 2.0, 10.0
@@ -95,18 +85,29 @@ async def _snapshot(ctx: JobContext, name: str, image: Image) -> Wait | None:
     except BusyError as error:
         return Wait(WaitKind.OTHER, f"its snapshot, which cannot start yet: {error.message}", until=soon)
     except ShardliftError as error:
-        return ctx.blocked(image, f"its snapshot cannot start: {with_remedy(error)}", AGAIN_S)
+        return ctx.blocked(image, "its snapshot cannot start: " + with_remedy(error), AGAIN_S)
     if found.seen.state is SnapshotState.RUNNING:
         return Wait(WaitKind.OTHER, f"its snapshot {name} to finish", until=soon)
     if found.seen.unsafe:
-        rotate = command("shardlift snapshot rotate {}", ctx.cluster.name)
         return ctx.blocked(
-            image, f"its snapshot {name} may reuse files from a rolled-back upgrade; remedy: run `{rotate}`", AGAIN_S
+            image,
+            advise(
+                "its snapshot {} may reuse files from a rolled-back upgrade; remedy: run "
+                "`shardlift snapshot rotate {}`",
+                name,
+                ctx.cluster.name,
+            ),
+            AGAIN_S,
         )
     if found.seen.state is SnapshotState.SUCCESS:
         return None
-    again = command("shardlift snapshot delete {} {}", ctx.cluster.name, name)
-    reason = f"its snapshot {name} is {found.seen.state}; remedy: fix the cause, then run `{again}` to take a new one"
+    reason = advise(
+        "its snapshot {} is {}; remedy: fix the cause, then run `shardlift snapshot delete {} {}` to take a new one",
+        name,
+        found.seen.state,
+        ctx.cluster.name,
+        name,
+    )
     return ctx.blocked(image, reason, AGAIN_S)
 
 
@@ -118,8 +119,11 @@ async def next_hop(ctx: JobContext, job: Job) -> Wait | None:
     if (image := ctx.next_image(job)) is None:
         return None
     if job.task_ids and ctx.cluster.kept is not None:
-        finalize = command("shardlift task finalize {}", ctx.cluster.name)
-        return ctx.blocked(image, f"an operator to finalize hop {len(job.task_ids)}: `{finalize}`", AGAIN_S)
+        return ctx.blocked(
+            image,
+            advise("an operator to finalize hop {}: `shardlift task finalize {}`", len(job.task_ids), ctx.cluster.name),
+            AGAIN_S,
+        )
     said: Wait | None = None
 
     async def tick() -> None:
@@ -146,9 +150,9 @@ def _refused(ctx: JobContext, job: Job, image: Image, error: ShardliftError) -> 
     findings = error.findings if isinstance(error, RefusedError) else ()
     blocking = [one for one in findings if one.severity is Severity.BLOCK]
     more = f"; there are {len(blocking) - 1} more findings" if len(blocking) > 1 else ""
-    why = f"{blocking[0]}{more}" if blocking else with_remedy(error)  # a finding contains its remedy
+    why = Remedy(f"{blocking[0]}{more}", blocking[0].commands) if blocking else with_remedy(error)
     hop = f"hop {len(job.task_ids) + 1} to {image.reference}"
-    reason = f"{hop} cannot start: {why}"
+    reason = f"{hop} cannot start: " + why
     if isinstance(error, BusyError):
         return Wait(WaitKind.OTHER, reason, until=ctx.in_s(AGAIN_S))
     evidence: dict[str, object] = {"findings": [one.as_dict() for one in blocking]}

@@ -30,7 +30,7 @@ def test_a_rollback_needs_the_name_or_yes(shop: Call, monkeypatch: pytest.Monkey
     assert "passwords" in err
     assert "`shardlift task rollback shop --yes`" in err
 
-    monkeypatch.setattr("shardlift.cli.commands.way_back.at_terminal", lambda: True)
+    monkeypatch.setattr("shardlift.cli.display.questions.at_terminal", lambda: True)
     monkeypatch.setattr("sys.stdin", io.StringIO("y\nshop\n"))
     code, _, err = shop("task", "rollback", "shop")
     assert (code, "will be lost" in err, "own account" in err, "nothing was changed" in err) == (2, True, True, True)

@@ -6,11 +6,17 @@ import json
 
 import pytest
 
-from shardlift.cli.display.output import print_findings
+from shardlift.cli.display.findings import add_findings
+from shardlift.cli.display.layout import Sheet
+from shardlift.cli.display.output import stdout
 from shardlift.model import Finding
 from shardlift.summary.of_check import verdict
 from tests.remedies.reading import commands, ways
 from tests.support.clusters.samples import IMAGE, make_cluster
+
+
+def print_findings(findings) -> None:
+    add_findings(Sheet(stdout()), findings).print()
 
 
 def found(rule: str, subject: str, remedy: str = "free the disk") -> dict[str, str]:

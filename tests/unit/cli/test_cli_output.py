@@ -13,6 +13,8 @@ import structlog
 
 from shardlift.access.audit import REFUSED, Act
 from shardlift.cli.display import output
+from shardlift.cli.display.findings import add_findings
+from shardlift.cli.display.layout import Sheet
 from shardlift.cli.main import run
 from shardlift.config.settings import load_settings
 from shardlift.errors import UsageError
@@ -108,7 +110,7 @@ def test_a_narrow_terminal_loses_no_word_of_a_finding(monkeypatch) -> None:
     main, terminal = pty.openpty()
     with os.fdopen(terminal, "w") as screen, os.fdopen(main, "r", newline="") as seen:
         monkeypatch.setattr("sys.stdout", screen)
-        output.print_findings([replace(FINDING, reason="R" * 150, remedy="M" * 150).as_dict()])
+        add_findings(Sheet(output.stdout()), [replace(FINDING, reason="R" * 150, remedy="M" * 150).as_dict()]).print()
         output.print_table(["A", "B"], [["a" * 70, "b" * 70]], empty="")
         screen.write("end\n")
         screen.flush()

@@ -35,7 +35,7 @@ async def test_the_value_of_someone_else_stays_and_is_reported(lab: Lab, log: Un
     await log.set_value(REBALANCE, "none")
     lab.world.persistent[REBALANCE] = "primaries"
     assert await log.restore() == (
-        f"another client changed {REBALANCE} from 'none' to 'primaries', so Shardlift left it unchanged",
+        f"another client changed {REBALANCE} from 'none' to 'primaries', so Shardlift kept that value",
     )
     assert lab.world.persistent == {REBALANCE: "primaries"}
 

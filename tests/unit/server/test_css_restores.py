@@ -87,3 +87,11 @@ async def test_an_administrator_replaces_an_index_through_css(world: World) -> N
         ("before", False),
         ("saved", True),
     ]
+
+
+async def test_an_error_offers_the_same_command_in_the_api_and_the_web_ui(world: World) -> None:
+    error = (await world.call("GET", "/api/v1/clusters/books/comparisons/last")).json()
+    assert error["commands"] == ["shardlift compare books --to VERSION"]
+    async with signed_in(world, Role.OPERATOR, world.mine.project_id) as client:
+        page = await client.get("/clusters/books/comparisons/last/report", headers={"Accept": "text/html"})
+    assert (page.status_code, page.text.count("data-copy")) == (404, 1)

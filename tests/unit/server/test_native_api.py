@@ -148,6 +148,7 @@ async def test_a_task_shows_evidence_and_progress(world: World) -> None:
         "until": None,
         "evidence": {"shards_left": 2},
         "actions": [],
+        "commands": [],
     }
     assert body["steps"][0]["evidence"] == {"log_tail": ["a", "b"]}
     assert body["steps"][13]["progress"] == {"waiting_for": "2 shards of logs-1", "shards_left": 2}
@@ -245,6 +246,7 @@ async def test_pause_resume_and_approve(world: World) -> None:
         "until": "2030-01-07T00:00:00.000Z",
         "evidence": {"task_id": "t1"},
         "actions": ["remove_windows"],
+        "commands": ["shardlift task policy t1 --no-windows"],
     }
     assert (shown["hold_until"], shown["queue_position"]) == ("2030-01-07T00:00:00.000Z", None)
     assert_error(await world.call("POST", "/api/v1/tasks/none/pause"), 404, "CSS.0016")

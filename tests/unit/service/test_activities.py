@@ -43,10 +43,7 @@ async def test_a_host_says_that_its_rehearsal_still_counts(tmp_path: Path) -> No
     activities = Activities()
     with activities.recording("one"):
         await nodes.inspect([NODE], NEW)
-        assert (
-            activities.of("one")[-1].what
-            == f"reusing the earlier rehearsal of {NEW.reference}, because nothing has changed"
-        )
+        assert activities.of("one")[-1].what == f"reusing the earlier rehearsal of {NEW.reference}: nothing has changed"
 
 
 def gets(node: str, took_s: float, *, ended: bool) -> dict[str, object]:

@@ -2,6 +2,15 @@
 
 from __future__ import annotations
 
+import ast
+from pathlib import Path
+
+import shardlift
+from shardlift.errors import DriverError
+from shardlift.model import EngineKind, Wait, WaitKind
+from shardlift.model.restore import RestoreReport
+from shardlift.planning.restoring.remedies import detached, no_stream_template
+from shardlift.server.native.schemas.tasks import WaitDocument
 from shardlift.text.printed import request
 from shardlift.text.remedy import advise, get_commands, join_remedies, list_findings, read_remedy, split_at_commands
 
@@ -12,6 +21,43 @@ def test_only_the_template_marks_commands():
     remedy = advise("fix {}, see `task approve`, then run `{}`", "`rm -rf /srv`", RETRY)
     assert remedy == f"fix `rm -rf /srv`, see `task approve`, then run `{RETRY}`"
     assert remedy.commands == (RETRY,)
+
+
+def test_values_in_a_shardlift_command_are_quoted():
+    remedy = advise("on {}, run `shardlift snapshot delete {} {}`", "node 1", "shop", "a; reboot")
+    assert remedy.startswith("on node 1, run")
+    assert remedy.commands == ("shardlift snapshot delete shop 'a; reboot'",)
+
+
+def test_no_f_string_drops_a_command_of_an_error_or_a_wait():
+    packages = ("service", "work", "execution", "planning", "simulator")
+    files = [file for package in packages for file in (Path(shardlift.__file__).parent / package).rglob("*.py")]
+    dropping = [
+        f"{file.name}:{node.lineno}"
+        for file in files
+        for node in ast.walk(ast.parse(file.read_text("utf-8")))
+        if isinstance(node, ast.JoinedStr)
+        and "`{}`" in "".join(part.value if isinstance(part, ast.Constant) else "{}" for part in node.values)
+    ]
+    assert len(files) > 100
+    assert dropping == [], "use `advise`"
+
+
+def test_a_wait_lists_the_commands_of_its_evidence_and_its_actions():
+    finalize = "shardlift task finalize shop"
+    wait = Wait(WaitKind.HOP_BLOCKED, "an operator", {"cluster": "shop", "image": "3.4.0", "commands": [finalize]})
+    assert WaitDocument.model_validate(wait).commands == [finalize, "shardlift check shop --to 3.4.0"]
+
+
+def test_a_restore_report_lists_the_requests_that_complete_it():
+    missing = (no_stream_template("logs"), detached(".ds-logs-1", "logs", EngineKind.OPENSEARCH))
+    report = RestoreReport(missing=missing, warnings=(advise("run `{}`", RETRY),))
+    assert [one.split(" {")[0] for one in report.commands] == ["PUT _index_template/logs", "POST _reindex", RETRY]
+
+
+def test_an_explanation_omits_a_missing_remedy():
+    assert DriverError("no space left").explanation == "no space left"
+    assert get_commands(DriverError("it failed", remedy=advise("run `{}`", RETRY)).explanation) == (RETRY,)
 
 
 def test_joined_remedies_keep_their_commands_and_requests_once():

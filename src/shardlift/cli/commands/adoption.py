@@ -54,8 +54,7 @@ def adopt(
     ssh: Ssh = None,
     sudo_password_file: SudoPasswordFile = None,
     replace: Annotated[
-        bool,
-        typer.Option("--replace", help="If another cluster has this name, forget that cluster and its tasks."),
+        bool, typer.Option("--replace", help="If another cluster has this name, forget that cluster and its tasks.")
     ] = False,
     project: Annotated[str | None, typer.Option(help="Project name or ID. Defaults to the profile's project.")] = None,
     as_json: AsJson = False,
@@ -88,8 +87,7 @@ def adopt(
     if reached <= 1 < len(cluster["nodes"]):
         say(
             "only one address responds, so Shardlift cannot monitor the cluster while that node is down: repeat this "
-            f"command with the URLs of several nodes (no response from {', '.join(found['silent'])} at their own "
-            "addresses)"
+            f"command with several node URLs (no response from {', '.join(found['silent'])} at their own addresses)"
         )
     if with_comma := [node["name"] for node in cluster["nodes"] if "," in node["name"]]:
         say(f"the node name {with_comma[0]!r} contains a comma: CSS API clients will treat it as two nodes")
@@ -132,10 +130,7 @@ def inspect(
             "interferes": ", ".join(host["interferes"]) or "nothing",
             "clock": f"{host['ahead_s']:+} s offset from this machine" if host["ahead_s"] else "right",
         })  # fmt: skip
-    say(
-        f"next: run `{command('shardlift check {} --to IMAGE', cluster)}` to see whether any of this prevents an "
-        "upgrade"
-    )
+    say(f"next: run `{command('shardlift check {} --to IMAGE', cluster)}` to see if this prevents an upgrade")
 
 
 def _day(end_s: float | None) -> str:

@@ -76,10 +76,7 @@ def backup(
         size = made.tell()
     if as_json:
         print_json({"file": str(file), "bytes": size, "rows": rows})
-    say(
-        f"{file} includes the master key. Keep it secret: anyone who has it can use all keys and credentials in this "
-        "state directory"
-    )
+    say(f"{file} includes the master key. Keep it secret: it unlocks all stored keys and credentials")
 
 
 def restore(

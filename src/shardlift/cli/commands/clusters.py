@@ -17,7 +17,7 @@ from shardlift.cli.connection.session import client_of
 from shardlift.cli.display.layout import Sheet
 from shardlift.cli.display.operations import finished
 from shardlift.cli.display.output import AsJson, print_json, print_table, say, stdout
-from shardlift.cli.display.questions import at_terminal, confirm_name
+from shardlift.cli.display.questions import at_terminal, require_name, require_terminal
 from shardlift.cli.display.summary import add_next_steps, add_summary, release_of
 from shardlift.cli.options.common import ROLES, ClusterRef, types_of
 from shardlift.cli.options.simulation import Data, Indices, Replicas, Speed, simulation_of
@@ -136,10 +136,7 @@ def role(
     if further is not None:
         say("the role shardlift_way_back is only needed for restores and rollbacks, and can also write documents")
     if upgrade:
-        say(
-            "the role shardlift_restore is only needed for snapshots and restores, and can also modify and delete "
-            "indices"
-        )
+        say("the role shardlift_restore is only for snapshots and restores, and can modify and delete indices")
     if upgrade and not compare:
         say("without a snapshot, `shardlift compare` also needs to read documents: --compare adds that role")
 
@@ -155,14 +152,11 @@ def list_(context: typer.Context, project: Project = None, as_json: AsJson = Fal
     clusters.sort(key=lambda one: (_now(one)["urgency"], one["name"]))
     twins = len({one["name"] for one in clusters}) < len(clusters)  # in several projects: only the id tells them apart
     rows = [
-        (one["name"], *[one["cluster_id"]] * twins, release_of(one), len(one["nodes"]),
-         _now(one)["text"])
+        (one["name"], one["cluster_id"] if twins else "", release_of(one), len(one["nodes"]), _now(one)["text"])
         for one in clusters
-    ]  # fmt: skip
-    columns = ["NAME", *["ID"] * twins, "VERSION", "NODES", "NOW"]
-    print_table(
-        columns, rows, empty="no clusters yet; add one with `shardlift cluster adopt`", drop=("NODES", "VERSION")
-    )
+    ]
+    empty = "no clusters yet; add one with `shardlift cluster adopt`"
+    print_table(["NAME", "ID", "VERSION", "NODES", "NOW"], rows, empty=empty, drop=("NODES", "VERSION"))
 
 
 def _now(cluster: Document) -> Document:
@@ -206,11 +200,9 @@ def _may_delete(cluster: Document) -> None:
             value=name,
             remedy=f"wait for the task or abort it; `{command('shardlift task list {}', name)}` shows it",
         )
-    confirm_name(
-        name,
-        f"this deletes cluster {name}, its {len(cluster['nodes'])} nodes, and all their data and snapshots",
-        command("shardlift cluster delete {} --yes", name),
-    )
+    consequence = f"this deletes cluster {name}, its {len(cluster['nodes'])} nodes, and all their data and snapshots"
+    require_terminal(consequence, f"run `{command('shardlift cluster delete {} --yes', name)}`")
+    require_name(name, f"{consequence}. Type {name} to delete it", "nothing was deleted")
 
 
 def counts_of(text: str) -> dict[InstanceType, int]:

@@ -9,16 +9,17 @@ import typer
 from rich.text import Text
 
 from shardlift.cli.commands.reports import save
-from shardlift.cli.connection.client import Client, Document
+from shardlift.cli.connection.client import Document
 from shardlift.cli.connection.session import client_of, session_of
 from shardlift.cli.display.check import facts_of
 from shardlift.cli.display.layout import Sheet
-from shardlift.cli.display.operations import finished
+from shardlift.cli.display.operations import follow_or_abort
 from shardlift.cli.display.output import AsJson, print_json, say, stdout
+from shardlift.cli.display.summary import add_summary
 from shardlift.cli.options.common import ClusterRef
-from shardlift.errors import RefusedError, UsageError, wrong_value
+from shardlift.errors import RefusedError, UsageError, parse_value
 from shardlift.model.job import JobKind
-from shardlift.model.values import WrongValueError, listed
+from shardlift.model.values import listed
 from shardlift.model.values.numbers import duration
 from shardlift.text.readable import some
 
@@ -68,7 +69,7 @@ def compare(
         "image": to,
         "indices": indices,
         "on": on,
-        "listen_s": _seconds(listen),
+        "listen_s": None if listen is None else parse_value(duration, listen, "--listen"),
         "values": show_values,
     }
     body |= {"fail_on": _selectors(fail_on)} if fail_on else {}  # an older server rejects unknown fields
@@ -86,7 +87,7 @@ def compare(
         begun = client.post("clusters", cluster, "comparisons", body=body)
         for one in begun["queries_left_out"]:
             say(f"{queries}, line {some(one['names'], one['count'])}: {one['reason']}", lead="skipped: ")
-        _follow(client, begun["operation"])
+        follow_or_abort(client, begun["operation"], "stopping the comparison and deleting its sandbox ...")
     address = ("clusters", cluster, "comparisons", begun["comparison_id"])
     found = client.get(*address, values=show_values)
     if as_json:
@@ -99,22 +100,6 @@ def compare(
         save(client.get(*address, "report", values=show_values)["html"], report, "--report")
     if not _has_passed(found):
         raise typer.Exit(RefusedError.exit_code)
-
-
-def _follow(client: Client, operation: Document) -> None:
-    try:
-        finished(client, operation)
-    except KeyboardInterrupt:
-        say("stopping the comparison and deleting its sandbox ...")
-        client.delete("operations", operation["operation_id"])
-        raise
-
-
-def _seconds(listen: str | None) -> float | None:
-    try:
-        return None if listen is None else duration(listen)
-    except WrongValueError as error:
-        raise wrong_value(error, "--listen", listen) from None
 
 
 def _selectors(words: list[str]) -> tuple[str, ...]:
@@ -131,9 +116,7 @@ def comparison_sheet(found: Document) -> Sheet:
     """Return the verdict, the application's findings, the other engine changes, and the facts."""
     summary, passed = found["summary"], _has_passed(found)
     state = "warn" if passed != (summary["state"] == "ok") else "ok" if passed else "block"
-    sheet = Sheet(stdout()).headline(state, f"{summary['sentence']}.")
-    if summary["detail"]:
-        sheet.text(summary["detail"], indent=2)
+    sheet = add_summary(Sheet(stdout()), summary | {"state": state})
     old, new = (found[end].partition(":")[2] for end in ("from", "to"))
     generated = [one for one in found["differences"] if not one.get("application", True)]
     for one in (one for one in found["differences"] if one not in generated):

@@ -61,9 +61,7 @@ def find(known: dict[str, str], page: str) -> str:
     name, _, section = aliases.get(f"{name}#{section}", f"{name}{mark}{section}").partition("#")
     text = known.get(name)
     if text is None:
-        raise NotFoundError(
-            f"page {name} not found", field="page", value=page, remedy="`shardlift docs` lists all pages"
-        )
+        raise NotFoundError(f"page {name} not found", field="page", value=page, remedy="`shardlift docs` lists them")
     if not section:
         return text.rstrip()
     found = headings(text)

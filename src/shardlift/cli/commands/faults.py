@@ -11,9 +11,8 @@ from shardlift.cli.connection.client import Document
 from shardlift.cli.connection.session import client_of
 from shardlift.cli.display.output import AsJson, print_fields, print_json, print_table, say
 from shardlift.cli.options.completion import cluster_names
-from shardlift.errors import UsageError, wrong_value
+from shardlift.errors import UsageError, parse_value
 from shardlift.model import FaultKind
-from shardlift.model.values import WrongValueError
 from shardlift.model.values.numbers import duration
 from shardlift.text.readable import counted
 
@@ -58,7 +57,7 @@ def add(
         "lost": lost or None,
         "code": code,
         "body": body and _json_or_text(body),
-        "delay_s": delay and _seconds(delay),
+        "delay_s": delay and parse_value(duration, delay, "--delay"),
         "cut": cut or None,
     }
     added = client_of(context, alone=True).post("faults", body=given)
@@ -100,13 +99,6 @@ def _json_or_text(text: str) -> object:
         return json.loads(text)
     except (ValueError, RecursionError):
         return text
-
-
-def _seconds(text: str) -> float:
-    try:
-        return duration(text)
-    except WrongValueError as error:
-        raise wrong_value(error, "--delay", text) from None
 
 
 def _print(found: Document, *, as_json: bool) -> None:

@@ -12,9 +12,10 @@ import typer
 from shardlift.cli.connection.client import Client, Document
 from shardlift.cli.connection.session import Session, next_step
 from shardlift.cli.display.layout import Sheet
-from shardlift.cli.display.output import print_json, print_warnings, say, stdout
+from shardlift.cli.display.output import INTERRUPTED, print_json, print_warnings, say, stdout
 from shardlift.cli.display.questions import at_terminal
-from shardlift.cli.display.watch import INTERRUPTED, watch_upgrade_path
+from shardlift.cli.display.summary import add_summary
+from shardlift.cli.display.watch import watch_upgrade_path
 from shardlift.cli.options.completion import cluster_names
 from shardlift.errors import NotFoundError, RefusedError, UsageError
 from shardlift.model import UpgradePathStatus
@@ -79,8 +80,7 @@ def _ask(found: Document, *, reindex: bool, as_json: bool) -> None:
         say(
             "Shardlift copies each old index into a new one, then deletes it. The index is read-only during the copy"
             if reindex
-            else "with --reindex, Shardlift rebuilds the old indices. Otherwise the upgrade waits for you to rebuild "
-            "them"
+            else "with --reindex, Shardlift rebuilds the old indices. Otherwise you must rebuild them"
         )
     if as_json or not at_terminal() or not typer.confirm("Run these hops in order?", err=True):
         raise RefusedError(
@@ -159,10 +159,7 @@ def _print_begun(group: Document, *, as_json: bool) -> None:
 
 def _print(group: Document) -> None:
     """Print a group or its check: the answer, then a line for each cluster."""
-    sheet, summary = Sheet(stdout()), group["summary"]
-    sheet.headline(summary["state"], f"{summary['sentence']}.")
-    if summary["detail"]:
-        sheet.text(summary["detail"], indent=2)
+    sheet = add_summary(Sheet(stdout()), group["summary"])
     rows = [(sheet.mark(one["state"]), one["name"], one["text"]) for one in group["clusters"]]
     if group.get("status") != UpgradePathStatus.SUCCESS:  # then all lines would say the same
         sheet.blank().table(("", "", ""), rows, indent=2)

@@ -60,9 +60,7 @@ def _print_spare_hosts(hosts: Mapping[str, str], *, as_json: bool) -> None:
 
 @app.command()
 def sudoers(
-    *,
-    user: Annotated[str, typer.Option(help="SSH user that Shardlift logs in as.")] = "ops",
-    as_json: AsJson = False,
+    *, user: Annotated[str, typer.Option(help="SSH user that Shardlift logs in as.")] = "ops", as_json: AsJson = False
 ) -> None:
     """Print the sudoers line that Shardlift needs on each host, and the commands to install it."""
     if not re.fullmatch(r"[A-Za-z_][A-Za-z0-9_.-]*", user):

@@ -76,28 +76,25 @@ def refresh(context: typer.Context, as_json: AsJson = False) -> None:
     if as_json:
         print_json(found)
         return
-    print_table(
-        ["NEW RELEASE"],
-        [(release,) for release in found["releases"]],
-        empty="the Maven repository lists no newer releases",
-    )
+    rows = [(release,) for release in found["releases"]]
+    print_table(["NEW RELEASE"], rows, empty="the Maven repository lists no newer releases")
     if found["releases"]:
         say("to add one, download its archive, then run `shardlift image add FILE`")
-
-
-def _yes(value: bool) -> str:
-    return "yes" if value else "no"
 
 
 def _show(image: Document, *, as_json: bool) -> None:
     if as_json:
         print_json(image)
         return
-    shown = {"image": image["reference"], "name": image["name"], "id": image["image_id"]}
-    more = {
+    fields = {
+        "image": image["reference"],
+        "name": image["name"],
+        "id": image["image_id"],
         "description": image["description"],
         "java": image["java"].replace("-", " to "),
         "released": image["released"],
+        "size": size(image["size_bytes"]),
+        "pulled": "yes" if image["pulled"] else "no",
+        "for hosts": ", ".join(image["extras"]) or "the archive",
     }
-    more |= {"size": size(image["size_bytes"]), "pulled": _yes(image["pulled"])}
-    print_fields(shown | more | {"for hosts": ", ".join(image["extras"]) or "the archive"})
+    print_fields(fields)

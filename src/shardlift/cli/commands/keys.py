@@ -11,8 +11,7 @@ from shardlift.cli.commands.clusters import Project
 from shardlift.cli.connection.client import Document
 from shardlift.cli.connection.session import client_of, session_of, stored_credentials
 from shardlift.cli.display.output import AsJson, answer, print_fields, print_json, print_table, say
-from shardlift.errors import wrong_value
-from shardlift.model.values import WrongValueError
+from shardlift.errors import parse_value
 from shardlift.model.values.numbers import lifetime
 from shardlift.text.readable import duration, moment
 
@@ -64,20 +63,13 @@ def rotate(
     context: typer.Context,
     ak: Ak,
     overlap_s: Annotated[
-        str,
-        typer.Option(help="How long the old secret and token stay valid, such as 2h. 0 revokes them immediately."),
+        str, typer.Option(help="How long the old secret and token stay valid, such as 2h. 0 revokes them immediately.")
     ] = str(_DAY_S),
     project: Project = None,
     as_json: AsJson = False,
 ) -> None:
-    """Generate a new secret and token for a key, and show them once.
-
-    The previous ones stay valid for a limited time.
-    """
-    try:
-        kept_s = math.ceil(lifetime(overlap_s))
-    except WrongValueError as error:
-        raise wrong_value(error, "--overlap-s", overlap_s) from None
+    """Generate a new secret and token for a key, and show them once. The old ones stay valid for a while."""
+    kept_s = math.ceil(parse_value(lifetime, overlap_s, "--overlap-s"))
     made = client_of(context).post("keys", ak, "rotate", body={"overlap_s": kept_s}, project=project)
     print_made(context, made, as_json=as_json)
     say(

@@ -6,11 +6,12 @@ from typing import Annotated
 
 import typer
 
-from shardlift.cli.connection.client import Client, Document
+from shardlift.cli.connection.client import Document
 from shardlift.cli.connection.session import client_of, session_of
+from shardlift.cli.display.findings import add_findings
 from shardlift.cli.display.layout import Sheet
-from shardlift.cli.display.operations import finished
-from shardlift.cli.display.output import AsJson, print_findings, print_json, print_table, say, stderr
+from shardlift.cli.display.operations import follow_or_abort
+from shardlift.cli.display.output import AsJson, print_json, print_table, stderr
 from shardlift.cli.display.questions import confirm
 from shardlift.cli.options.common import ClusterRef
 from shardlift.errors import RefusedError
@@ -47,7 +48,9 @@ def reindex(
             confirm(f"Rebuild {old}?", f"this deletes {old} after copying them", again)
         cluster_id = client.get("clusters", cluster, states=False)["cluster_id"]
         with session_of(context).working(cluster_id, [JobKind.REINDEX]):
-            _run(client, client.post("clusters", cluster, "reindex", body={"image": image}))
+            operation = client.post("clusters", cluster, "reindex", body={"image": image})
+            kept = "the indices that were already rebuilt are kept. Run the command again for the rest"
+            follow_or_abort(client, operation, "stopping the rebuild and allowing writes again ...", kept)
         done = True
     if as_json:
         print_json(plan | {"done": done})
@@ -56,16 +59,6 @@ def reindex(
         Sheet(stderr()).headline("ok", f"Rebuilt {rebuilt} of {cluster} for {image}.").print()
     if plan["findings"]:
         raise typer.Exit(RefusedError.exit_code)
-
-
-def _run(client: Client, operation: Document) -> None:
-    try:
-        finished(client, operation)
-    except KeyboardInterrupt:
-        say("stopping the rebuild and allowing writes again ...")
-        client.delete("operations", operation["operation_id"])
-        say("the indices that were already rebuilt are kept. Run the command again for the rest")
-        raise
 
 
 def _print(plan: Document, image: str) -> None:
@@ -80,4 +73,4 @@ def _print(plan: Document, image: str) -> None:
     ]
     none = f"{image} can open all indices" if not plan["findings"] else "Shardlift cannot rebuild any of these indices:"
     print_table(["INDEX", "NEW INDEX", "SIZE", "WRITES"], rows, empty=none, drop=["SIZE"])
-    print_findings(plan["findings"], console=stderr())
+    add_findings(Sheet(stderr()), plan["findings"]).print()

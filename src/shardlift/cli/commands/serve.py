@@ -42,8 +42,7 @@ def serve(
 
     async def readied(service: Service, url: str) -> None:
         _remark(
-            f"Shardlift is serving {service.settings.home} at {url}. Press Ctrl-C to stop; its tasks continue at the "
-            "next start."
+            f"Shardlift is serving {service.settings.home} at {url}. Press Ctrl-C to stop; tasks resume on restart."
         )
 
     code = run(settings, readied=readied, make_app=create_app_with_faults)
@@ -53,10 +52,7 @@ def serve(
 
 
 def worker(context: typer.Context, *, as_json: AsJson = False) -> None:
-    """Run tasks alongside the servers that share a database, until Ctrl-C.
-
-    Other processes take over unfinished tasks.
-    """
+    """Run tasks alongside the servers that share a database, until Ctrl-C. Others take over unfinished tasks."""
     from shardlift.config.settings import load_settings  # noqa: PLC0415 - as above
     from shardlift.server.worker import run_worker  # noqa: PLC0415 - as above
     from shardlift.text.logs import configure_logs  # noqa: PLC0415 - slow to import

@@ -12,8 +12,8 @@ import typer
 from shardlift.cli.connection.client import Client, Document
 from shardlift.cli.connection.session import client_of
 from shardlift.cli.display.layout import Sheet
-from shardlift.cli.display.output import AsJson, print_json, print_table, say, stderr, stdout
-from shardlift.cli.display.questions import at_terminal, require_name
+from shardlift.cli.display.output import INTERRUPTED, AsJson, print_json, print_table, say, stderr, stdout
+from shardlift.cli.display.questions import require_name, require_terminal
 from shardlift.cli.display.restores import followed, print_outcome, print_standings
 from shardlift.cli.options.common import ClusterRef
 from shardlift.errors import EngineError, NotFoundError, ShardliftError, UsageError
@@ -25,7 +25,6 @@ from shardlift.text.readable import counted, moment
 app = typer.Typer(no_args_is_help=True)
 
 _LOOK_S = 1.0
-_INTERRUPTED = 130
 _ENDS = {"ok": "SUCCESS", "trouble": "FAILED"}
 _STATES: Mapping[str, str] = {SnapshotState.RUNNING: "in progress", SnapshotState.SUCCESS: "complete"}
 
@@ -43,9 +42,7 @@ def create(
     ] = False,
     as_json: AsJson = False,
 ) -> None:
-    """Take a snapshot and wait for it to finish. Exits with code 1 if it fails, is incomplete or is unsafe after a
-    rollback.
-    """
+    """Take a snapshot and wait for it. Exits with code 1 if it fails, is incomplete or is unsafe after a rollback."""
     client = client_of(context)
     called = name or f"snapshot-{datetime.now(UTC):%Y%m%d-%H%M%S}"
     body = {"name": called, "description": description, "indices": indices}
@@ -122,7 +119,7 @@ def restore(
     except KeyboardInterrupt:
         shows = command("shardlift snapshot list {}", begun["cluster"])
         say(f"the restore continues in the cluster; `{shows}` shows its status")
-        raise typer.Exit(_INTERRUPTED) from None
+        raise typer.Exit(INTERRUPTED) from None
     except EngineError as error:
         if "security" not in begun.get("feature_states", ()):
             raise
@@ -154,9 +151,7 @@ def delete(
 
 @app.command("rotate")
 def rotate(context: typer.Context, cluster: ClusterRef, as_json: AsJson = False) -> None:
-    """Point repositories at an empty subdirectory after a rollback, so that new snapshots can be restored. Deletes
-    nothing.
-    """
+    """Point repositories at an empty subdirectory, so that snapshots after a rollback are safe. Deletes nothing."""
     result = client_of(context).post("clusters", cluster, "repositories", "rotate")
     if as_json:
         print_json(result)
@@ -180,12 +175,11 @@ def _post_confirmed(client: Client, path: tuple[str, ...], body: Document, targe
     except KeyboardInterrupt:
         shows = command("shardlift snapshot list {}", target)
         say(f"the safety snapshot continues; `{shows}` shows whether the restore has started")
-        raise typer.Exit(_INTERRUPTED) from None
+        raise typer.Exit(INTERRUPTED) from None
 
 
 def _confirm(consequence: str, cluster: str) -> None:
-    if not at_terminal():
-        raise UsageError(f"confirmation is required, because {consequence}", remedy="repeat the command with --yes")
+    require_terminal(consequence, "repeat the command with --yes")
     Sheet(stderr()).headline("warn", sentence(consequence)).print()
     require_name(cluster, f"Type {cluster} to continue", "nothing was changed")
 
@@ -194,14 +188,12 @@ def _found(wanted: Document, listed: list[Document]) -> Document:
     for one in listed:
         if one["snapshot_id"] == wanted["snapshot_id"]:
             return one
-    raise NotFoundError(
-        f"another client deleted snapshot {wanted['name']} while it was running", remedy="take a new snapshot"
-    )
+    raise NotFoundError(f"another client deleted snapshot {wanted['name']} meanwhile", remedy="take a new snapshot")
 
 
 def _answer(snapshot: Document, cluster: str) -> None:
     sheet, name, state = Sheet(stdout()), snapshot["name"], snapshot["state"]
-    indices = f"{len(snapshot['indices'])} {'index' if len(snapshot['indices']) == 1 else 'indices'}"
+    indices = counted(len(snapshot["indices"]), "index", "indices")
     if snapshot.get("unsafe"):
         sheet.headline("trouble", f"The snapshot {name} does not count as a backup.")
         sheet.text("It may reuse files from a rolled-back upgrade. Rotate the repository, then take a new snapshot:")

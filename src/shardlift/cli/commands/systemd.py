@@ -125,9 +125,7 @@ def _require_home() -> None:
     if not SYSTEM_HOME.exists() or SYSTEM_HOME.stat().st_uid != 0:
         return
     if own_server(SYSTEM_HOME) is not None:
-        raise BusyError(
-            f"root is running `shardlift serve` on {SYSTEM_HOME}", remedy="stop it, then repeat the command"
-        )
+        raise BusyError(f"root is running `shardlift serve` on {SYSTEM_HOME}", remedy="stop it, then try again")
     if any(SYSTEM_HOME.glob("nodes/*/*")):
         raise UsageError(
             f"{SYSTEM_HOME} contains local clusters created by root, which the service cannot manage",
@@ -163,9 +161,7 @@ def _run(*command: str) -> str:
     path = f"{os.environ.get('PATH', os.defpath)}:/usr/sbin:/sbin"  # an ordinary PATH lacks useradd
     program = shutil.which(command[0], path=path)
     if program is None:
-        raise ShardliftError(
-            f"{command[0]} is not installed on this machine", remedy="install it, then repeat the command"
-        )
+        raise ShardliftError(f"{command[0]} is not installed on this machine", remedy="install it, then try again")
     done = subprocess.run(  # noqa: S603  # fixed words
         [program, *command[1:]],
         stdin=subprocess.DEVNULL,

@@ -14,11 +14,11 @@ from shardlift.cli.connection.client import Client, Document
 from shardlift.cli.connection.session import Session, client_of, next_step, session_of
 from shardlift.cli.display.layout import Sheet
 from shardlift.cli.display.naming import by_name
-from shardlift.cli.display.output import AsJson, print_json, say, stdout
+from shardlift.cli.display.output import INTERRUPTED, AsJson, print_json, say, stdout
 from shardlift.cli.display.status import say_who_works
 from shardlift.cli.display.summary import add_next_steps, fields_of
 from shardlift.cli.display.task import add_answer, policy_words, print_task, print_tasks
-from shardlift.cli.display.watch import INTERRUPTED, watch_task
+from shardlift.cli.display.watch import watch_task
 from shardlift.cli.options.common import ClusterRef, Gate, Verbose, Window, gates_of, windows_of
 from shardlift.cli.options.completion import cluster_names
 from shardlift.errors import NotFoundError, ShardliftError, UsageError

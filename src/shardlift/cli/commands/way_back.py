@@ -7,8 +7,7 @@ from shardlift.cli.connection.session import Session
 from shardlift.cli.display.activities import post_watched
 from shardlift.cli.display.layout import Sheet
 from shardlift.cli.display.output import print_json, say, stderr, stdout
-from shardlift.cli.display.questions import at_terminal, require_name
-from shardlift.errors import UsageError
+from shardlift.cli.display.questions import require_name, require_terminal
 from shardlift.text.printed import command
 from shardlift.text.readable import moment, release_name, size
 
@@ -18,12 +17,9 @@ def begin_rollback(session: Session, ref: str, *, yes: bool, rehearse: bool) -> 
     client = session.client()
     found = client.post("tasks", ref, "rollback", "checks")
     name, kept = found["cluster_name"], found["kept"]
-    if not yes and not at_terminal():
-        raise UsageError(
-            f"confirmation is required, because rolling back {name} loses all writes since {moment(kept['since'])}, "
-            "including changes to users and passwords",
-            remedy=f"run `{command('shardlift task rollback {} --yes', ref)}`",
-        )
+    if not yes:
+        loss = f"loses all writes since {moment(kept['since'])}, including changes to users and passwords"
+        require_terminal(f"rolling back {name} {loss}", f"run `{command('shardlift task rollback {} --yes', ref)}`")
     sheet = Sheet(stderr()).headline(
         "warn", f"All nodes of {name} will stop and roll back to {release_name(kept['release'])}."
     )

@@ -7,6 +7,7 @@ from contextlib import nullcontext
 
 from shardlift.cli.connection.client import Client, Document
 from shardlift.cli.display.layout import Sheet
+from shardlift.cli.display.output import say
 from shardlift.cli.display.screen import Screen, bar, can_redraw, log, row, spinner
 from shardlift.errors import ShardliftError, error_of
 from shardlift.hosts.kinds import kind_of
@@ -32,6 +33,18 @@ def finished(client: Client, operation: Document) -> Document:
     if operation["error"] is not None:
         raise error_of(operation["error"])
     return operation
+
+
+def follow_or_abort(client: Client, operation: Document, stopping: str, stopped: str = "") -> None:
+    """Follow the operation. After Ctrl-C, abort it between these two messages."""
+    try:
+        finished(client, operation)
+    except KeyboardInterrupt:
+        say(stopping)
+        client.delete("operations", operation["operation_id"])
+        if stopped:
+            say(stopped)
+        raise
 
 
 def _draw(sheet: Sheet, operation: Document, begun_s: float) -> None:

@@ -19,6 +19,7 @@ from shardlift.text.readable import counted
 if TYPE_CHECKING:
     from pathlib import Path
 
+INTERRUPTED = 130  # the exit code after Ctrl-C
 AsJson = Annotated[bool, typer.Option("--json", help="Print one JSON document to stdout.")]
 
 
@@ -67,11 +68,6 @@ def print_table(
         Sheet(stdout()).table(columns, listed, drop=drop).print()
     else:
         say(empty)
-
-
-def print_findings(findings: Iterable[Mapping[str, str]], console: Console | None = None) -> None:
-    """Print findings, on stdout by default."""
-    add_findings(Sheet(console or stdout()), findings).print()
 
 
 def say(text: str, lead: str = "") -> None:

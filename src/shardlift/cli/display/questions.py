@@ -15,14 +15,10 @@ def at_terminal() -> bool:
     return sys.stdin.isatty() and sys.stderr.isatty()
 
 
-def confirm_name(name: str, consequence: str, command: str) -> None:
-    """Ask the person to type the name of what will be deleted. Raise UsageError if they type something else.
-
-    Without a terminal, nobody can answer. The error then names the `command` to run instead.
-    """
+def require_terminal(consequence: str, remedy: str) -> None:
+    """Raise UsageError if nobody can answer a confirmation prompt."""
     if not at_terminal():
-        raise UsageError(f"confirmation is required, because {consequence}", remedy=f"run `{command}`")
-    require_name(name, f"{consequence}. Type {name} to delete it", "nothing was deleted")
+        raise UsageError(f"confirmation is required, because {consequence}", remedy=remedy)
 
 
 def require_name(name: str, question: str, otherwise: str) -> None:
@@ -39,7 +35,6 @@ def require_name(name: str, question: str, otherwise: str) -> None:
 
 def confirm(question: str, consequence: str, command: str) -> None:
     """Ask the person whether to begin. Raise UsageError if they do not agree, or if nobody can answer."""
-    if not at_terminal():
-        raise UsageError(f"confirmation is required, because {consequence}", remedy=f"run `{command}`")
+    require_terminal(consequence, f"run `{command}`")
     if not typer.confirm(printable(question), default=False, err=True):
         raise UsageError("nothing was changed", remedy=f"run `{command}` to start without a prompt")

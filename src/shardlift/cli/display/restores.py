@@ -67,19 +67,15 @@ def print_outcome(begun: Document, words: RestoreWords | None) -> None:
     if words is None:
         sheet.text("Check the progress:").command(command("shardlift snapshot list {}", cluster))
     elif words.advice and begun.get("replaced") and begun["safety_snapshot"]:
-        undo = ("shardlift snapshot restore {} {} --replace", cluster, begun["safety_snapshot"])
-        sheet.text(f"{words.cause} Restore a different snapshot, or return to the previous data:").command(
-            command(*undo)
-        )
+        undo = command("shardlift snapshot restore {} {} --replace", cluster, begun["safety_snapshot"])
+        sheet.text(f"{words.cause} Restore a different snapshot, or return to the previous data:").command(undo)
     elif words.advice:
         sheet.text(words.advice).command(command("shardlift status {}", cluster))
     for problem, remedy in restore_notes(begun):
         sheet.blank().headline("warn", problem)
-        add_remedy(sheet, remedy[:1].upper() + remedy[1:], indent=2)
-    if begun.get("not_needed"):
-        sheet.blank().text(
-            f"Not restored, because these indices do not need them: {object_names(begun['not_needed'])}."
-        )
+        add_remedy(sheet, remedy[:1].upper() + remedy[1:], begun.get("commands"), indent=2)
+    if not_needed := object_names(begun.get("not_needed", ())):
+        sheet.blank().text(f"Not restored, because these indices do not need them: {not_needed}.")
         everything = ("shardlift snapshot restore {} {} --indices {}", cluster, begun["snapshot"], NO_INDICES)
         sheet.text("To restore them too:").command(command(*everything))
     sheet.print()
@@ -88,9 +84,8 @@ def print_outcome(begun: Document, words: RestoreWords | None) -> None:
 def _headline(begun: Document, words: RestoreWords | None) -> tuple[str, str]:
     cluster, snapshot, names = begun["cluster"], named(begun["snapshot"]), begun["indices"]
     if words is None:
-        return "running", (
-            f"{cluster} is restoring {counted(len(names), 'index', 'indices')} from the snapshot {snapshot}."
-        )
+        indices = counted(len(names), "index", "indices")
+        return "running", f"{cluster} is restoring {indices} from the snapshot {snapshot}."
     sentence = words.sentence if names else f"Restored the snapshot {snapshot} into {cluster}, without its indices."
     if words.state == "ok" and (missing := begun.get("missing")):
         return "warn", f"{sentence} Action required: {counted(len(missing), 'problem')} below."

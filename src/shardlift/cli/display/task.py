@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from datetime import UTC, datetime
+from datetime import datetime
 
 from rich.cells import cell_len
 from rich.text import Text
 
 from shardlift.cli.connection.client import Document
+from shardlift.cli.display.following import between
 from shardlift.cli.display.layout import Sheet
 from shardlift.cli.display.output import print_table, stdout
 from shardlift.cli.display.status import NODES_MAX
@@ -17,7 +18,7 @@ from shardlift.model import StepStatus, TaskKind, TaskStatus, WaitKind
 from shardlift.summary.phase import PHASE_WORDS
 from shardlift.summary.wording import NOUNS
 from shardlift.text.printed import printable
-from shardlift.text.readable import counted, duration, size
+from shardlift.text.readable import counted, size
 
 _REACTIONS = {"on_breach", "wait_timeout_s"}  # what a closed gate does; all other gates are limits
 _NEAR = 3  # of many nodes: how many before and after those in work have a line
@@ -123,7 +124,7 @@ def _add_nodes(sheet: Sheet, task: Document, lines: Mapping[str, Document], *, v
 def _node(task: Document, rows: Sequence[Document], begun: Sequence[Document], line: Document) -> tuple[str, str]:
     """Return the mark of a node, and its words."""
     if all(row["status"] == StepStatus.SUCCESS for row in rows):
-        return "ok", f"done in {_took(rows[0]['begin'], rows[-1]['end'])}" if rows[0]["begin"] else "done"
+        return "ok", f"done in {between(rows[0]['begin'], rows[-1]['end'])}" if rows[0]["begin"] else "done"
     if failed := next((row for row in rows if row["status"] == StepStatus.FAILED), None):
         return "trouble", f"{failed['name'].lower()} failed"
     if task["status"] != TaskStatus.RUNNING:
@@ -147,9 +148,4 @@ def _step(sheet: Sheet, row: Document, *, verbose: bool) -> tuple[object, ...]:
         )
         words = ", ".join(filter(None, parts))
     name = Text.assemble(sheet.mark(_MARKS[row["status"]]), " ", printable(row["name"]))
-    return name, _took(row["begin"], row["end"]), words
-
-
-def _took(begin: str | None, end: str | None) -> str:
-    until = datetime.fromisoformat(end) if end else datetime.now(UTC)
-    return duration((until - datetime.fromisoformat(begin)).total_seconds()) if begin else ""
+    return name, between(row["begin"], row["end"]), words

@@ -29,7 +29,7 @@ def print_upgrade_path(client: Client, path: Document, *, as_json: bool) -> None
         rows.append((sheet.mark(state), f"hop {number}", _target(hop), words))
     sheet.blank().table([""] * 4, rows, indent=2).blank()
     if runs and path["waiting_for"]:
-        add_remedy(sheet, f"Waiting for {path['waiting_for']}", indent=0)
+        add_remedy(sheet, f"Waiting for {path['waiting_for']}", (path.get("waits") or {}).get("commands"), indent=0)
     sheet.print()
 
 

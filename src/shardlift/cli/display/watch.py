@@ -15,7 +15,7 @@ from shardlift.cli.display.interruption import what_is_left, working
 from shardlift.cli.display.keys import listening
 from shardlift.cli.display.layout import Sheet
 from shardlift.cli.display.naming import by_name
-from shardlift.cli.display.output import print_json, print_warnings, say, stderr, stdout
+from shardlift.cli.display.output import INTERRUPTED, print_json, print_warnings, say, stderr, stdout
 from shardlift.cli.display.questions import at_terminal
 from shardlift.cli.display.screen import Screen, bar, can_redraw, log
 from shardlift.cli.display.summary import add_next_steps, add_way_back
@@ -28,7 +28,6 @@ from shardlift.model.wait import FOR_PEOPLE
 from shardlift.text.printed import command
 from shardlift.text.readable import moment
 
-INTERRUPTED = 130
 _LOOKS_MAX = 600  # the checks of a hop can take minutes
 _LOOK_S, _KEY_S, _ASKING_S, _PATH_SUMMARY_S = 1.0, 0.1, 2.0, 10.0
 

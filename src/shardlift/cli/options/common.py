@@ -13,7 +13,7 @@ import typer
 from shardlift.cli.connection.session import session_of
 from shardlift.cli.display.output import say
 from shardlift.cli.options.completion import cluster_names
-from shardlift.errors import UsageError, wrong_value
+from shardlift.errors import UsageError, parse_value
 from shardlift.model import policy
 from shardlift.model.policy import here_words
 from shardlift.model.values import WrongValueError, listed, match_keyword, spelled
@@ -92,10 +92,7 @@ def gates_of(words: Sequence[str]) -> dict[str, str]:
     """Split each `NAME=VALUE`, and say how other forms were understood. The server checks them. Raises UsageError."""
     named: dict[str, str] = {}
     for word in words:
-        try:
-            pairs = gate_pairs(word)
-        except WrongValueError as error:
-            raise wrong_value(error, "--gate", word) from None
+        pairs = parse_value(gate_pairs, word, "--gate")
         for name, value in pairs:
             if name in named:
                 raise UsageError(

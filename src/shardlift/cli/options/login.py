@@ -168,10 +168,7 @@ def _secret(
     name = "standard input" if file == "-" else file
     secret = read(content_of(file, option), name, option)
     if secret[0] == secret[-1] and secret[0] in "\"'" and len(secret) > 1:
-        say(
-            f"warning: the secret in {name} starts and ends with {secret[0]}. Shardlift treats that as part of the "
-            "secret"
-        )
+        say(f"warning: the secret in {name} starts and ends with {secret[0]}. The quotes are part of it")
     return secret
 
 

@@ -6,8 +6,7 @@ from typing import Annotated
 
 import typer
 
-from shardlift.errors import wrong_value
-from shardlift.model.values import WrongValueError
+from shardlift.errors import parse_value
 from shardlift.model.values.numbers import size
 
 Data = Annotated[
@@ -24,14 +23,8 @@ def simulation_of(
     data: str | None, indices: int | None, replicas: int | None, speed: float | None
 ) -> dict[str, int | float] | None:
     """Return the given options by name, None if none was given. Raise UsageError."""
-    given: dict[str, int | float] = {
-        name: value
-        for name, value in {"indices": indices, "replicas": replicas, "speed": speed}.items()
-        if value is not None
-    }
+    options = {"indices": indices, "replicas": replicas, "speed": speed}
+    given = {name: value for name, value in options.items() if value is not None}
     if data is not None:
-        try:
-            given["data_bytes"] = size(data)
-        except WrongValueError as error:
-            raise wrong_value(error, "--data", data) from None
+        given["data_bytes"] = parse_value(size, data, "--data")
     return given or None

@@ -19,7 +19,6 @@ from shardlift.execution.downtime.state import Downtime
 from shardlift.execution.host_work import host_work
 from shardlift.execution.steps.traffic_removal import traffic_removal
 from shardlift.model import Cluster, NodePlan, Plan, Policy, SubStep, Task, TaskKind, TaskStatus
-from shardlift.text.printed import command
 from shardlift.text.readable import some
 from shardlift.text.remedy import advise
 
@@ -138,9 +137,7 @@ class RollbackSteps:
         if ran or not await ctx.keeper.data_untouched(ctx.node, key=self._key):
             raise StepFailedError(
                 "the node was started outside Shardlift, so it may have accepted writes that a rollback would lose",
-                remedy=advise(
-                    "if you can afford to lose them, run `{}`", command("shardlift task rollback {}", ctx.cluster.name)
-                ),
+                remedy=advise("if you can afford to lose them, run `shardlift task rollback {}`", ctx.cluster.name),
             )
 
     async def _return(self, ctx: StepContext) -> Outcome:

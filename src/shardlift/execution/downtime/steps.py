@@ -71,9 +71,7 @@ class DowntimeSteps:
         await ctx.report({"waiting_for": f"the host to save {kept.release} for a rollback"})
         ctx.check_lease()
         await ctx.keeper.keep_release(ctx.node, key=ctx.task_id)
-        return Outcome(
-            f"No shards are relocated. Saved {kept.release} for a rollback, with its plugins and configuration."
-        )
+        return Outcome(f"No shards are relocated. Saved {kept.release} for a rollback, with plugins and configuration.")
 
     def _kept(self, size_bytes: int = 0) -> Kept:
         downtime, task, cluster = self._downtime, self._downtime.task, self._downtime.context.cluster

@@ -31,8 +31,7 @@ class ByDriver:
         plugins = [f"{plugin.name} {plugin.version}" for plugin in backup.plugins]
         content = f"{counted(len(backup.files), 'file')} and {counted(len(plugins), 'plugin name')}"
         return Outcome(
-            f"Backed up {content}, sha256 {backup.digest[:12]}.",
-            {"digest": backup.digest, "plugins": plugins},
+            f"Backed up {content}, sha256 {backup.digest[:12]}.", {"digest": backup.digest, "plugins": plugins}
         )
 
     async def stop(self, ctx: StepContext) -> Outcome:
@@ -49,8 +48,7 @@ class ByDriver:
             return Outcome("The engine process had already exited.", evidence)
         if stopped.killed:
             return Outcome(
-                f"The engine process did not exit within {ctx.settings.stop_timeout_s:.0f} s of SIGTERM, and was "
-                "killed.",
+                f"The engine did not exit within {ctx.settings.stop_timeout_s:.0f} s of SIGTERM, and was killed.",
                 evidence,
             )
         return Outcome(f"The engine process exited {stopped.took_s:.1f} s after SIGTERM.", evidence)
@@ -79,8 +77,7 @@ class ByDriver:
                 await ctx.machines.set_enabled(ctx.node, key=ctx.task_id, enabled=False)
                 await ctx.relocate(host.address)
             return Outcome(
-                f"The node now runs on {host.name} ({host.address}). The engine and data remain on its old host for "
-                "now.",
+                f"The node now runs on {host.name} ({host.address}). Its old host still has the engine and data.",
                 {"host": host.name, "address": host.address, "fresh_data": True},
             )
         await confirm_data_paths(ctx)  # an earlier release may have stopped the node

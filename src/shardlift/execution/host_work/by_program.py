@@ -121,12 +121,7 @@ async def _run(ctx: StepContext, action: str) -> dict[str, object]:
     }
     ctx.check_lease()
     try:
-        ended = await run_program(
-            command,
-            folder / f"{ctx.node.id}.log",
-            timeout_s=limit_s,
-            environment=environment,
-        )
+        ended = await run_program(command, folder / f"{ctx.node.id}.log", timeout_s=limit_s, environment=environment)
     except OSError as error:
         raise StepFailedError(
             f"Shardlift cannot run {command[0]}: {error.strerror or error}",

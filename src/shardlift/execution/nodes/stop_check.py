@@ -11,7 +11,7 @@ from shardlift.model import ALLOCATION_ENABLE, NodeSeen
 from shardlift.planning.rules.availability import only_copies
 from shardlift.planning.rules.rule_input import RuleInput
 from shardlift.planning.safety import electorate, last_copies, shard_names
-from shardlift.text.printed import command, named
+from shardlift.text.printed import named
 from shardlift.text.readable import some
 from shardlift.text.remedy import advise
 
@@ -64,14 +64,14 @@ def _missing(ctx: StepContext, away: list[str], members: tuple[NodeSeen, ...]) -
             evidence={"away": away},
             remedy="check its log for the cause, start it, then try again",
         )
-    adopt = command("shardlift cluster adopt {} {}", ctx.cluster.name, ctx.node.url)
     return StepFailedError(
         f"{named(away[0])} is in the cluster, but is not responding at {adopted[away[0]].url}",
         evidence={"away": away},
         remedy=advise(
-            "if its address has changed, run `{}` with the same options as before; otherwise check its log; "
-            "then try again",
-            adopt,
+            "if its address has changed, run `shardlift cluster adopt {} {}` with the same options as before; "
+            "otherwise check its log; then try again",
+            ctx.cluster.name,
+            ctx.node.url,
         ),
     )
 

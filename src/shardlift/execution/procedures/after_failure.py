@@ -11,8 +11,8 @@ from shardlift.execution.downtime.state import Downtime
 from shardlift.execution.procedures.procedure import Recovery
 from shardlift.hosts.at_once import on_each
 from shardlift.model import Node, SubStep, TaskKind
-from shardlift.text.printed import command
 from shardlift.text.readable import some
+from shardlift.text.remedy import advise
 
 _RESTARTED = "all nodes are running again unchanged; a retry starts over"
 
@@ -52,8 +52,9 @@ async def _decide_rollback(downtime: Downtime, ctx: StepContext) -> Recovery:
         return Recovery(
             ("the new version accepted no writes, so all nodes are rolled back automatically",), rolls_back=True
         )
-    rollback = command("shardlift task rollback {}", ctx.cluster.name)
-    manual = f"a manual rollback (`{rollback}`) loses all writes since the nodes stopped"
+    manual = advise(
+        "a manual rollback (`shardlift task rollback {}`) loses all writes since the nodes stopped", ctx.cluster.name
+    )
     return Recovery((f"there is no automatic rollback, because {why}", manual))
 
 

@@ -195,6 +195,5 @@ def last_copies_left(ctx: StepContext, moved: int) -> Outcome:
     if not moved:
         return Outcome("Not needed: the node keeps its data path, and every shard has a started copy on another node.")
     return Outcome(
-        f"Relocated {moved} unreplicated shards off the node; the others stay on its disk.",
-        {"copies_moved": moved},
+        f"Relocated {moved} unreplicated shards off the node; the others stay on its disk.", {"copies_moved": moved}
     )

@@ -45,8 +45,7 @@ async def wait_for_leases(ctx: StepContext) -> tuple[tuple[RetainedCopy, ...], d
         await ctx.report(
             {
                 "waiting_for": f"the engine to renew the retention leases of {len(rebuilt)} shard copies, "
-                "which it does every 30 s; "
-                f"otherwise it would copy about {size(size_bytes(rebuilt))} again",
+                f"which it does every 30 s; otherwise it would copy about {size(size_bytes(rebuilt))} again",
                 "lease_wait_s": round(min(ctx.clock.elapsed_s() - begun_s + wait_s, limit_s)),
             }
         )

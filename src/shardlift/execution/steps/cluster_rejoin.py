@@ -36,7 +36,7 @@ from shardlift.model import (
 from shardlift.model.task import APPROVED_AT
 from shardlift.model.wait import CAN_RETURN
 from shardlift.planning.rules.unassigned import unexplained_unassigned
-from shardlift.text.printed import command, named
+from shardlift.text.printed import named
 from shardlift.text.remedy import advise
 
 _LONG_POLL_S = 2.0
@@ -161,8 +161,10 @@ async def require_as_planned(ctx: StepContext, seen: NodeSeen) -> None:
         raise StepFailedError(
             f"the node rejoined running {seen.engine} {seen.version} instead of {ctx.image.reference}",
             remedy=advise(
-                "its package was changed outside Shardlift: hold the package on the other hosts, then run `{}`",
-                command("shardlift upgrade {} --to {}", ctx.cluster.name, f"{seen.engine}:{seen.version}"),
+                "its package was changed outside Shardlift: hold the package on the other hosts, then run "
+                "`shardlift upgrade {} --to {}`",
+                ctx.cluster.name,
+                f"{seen.engine}:{seen.version}",
             )
             if ctx.restarts
             else "check which engine its directory links to, then try again",

@@ -28,9 +28,7 @@ async def master_handover(ctx: StepContext) -> Outcome:
     for name in (*other_masters, ctx.node.name):
         if not await ctx.undo_log.exclude_from_voting(name):
             await ctx.undo_log.restore(kind=VOTING)
-            return Outcome(
-                "This engine version has no master handover; the other nodes elect a master when this one stops."
-            )
+            return Outcome("This version has no master handover; the other nodes elect a master when this one stops.")
     elected = await _wait_for_election(ctx)
     await ctx.undo_log.restore(kind=VOTING)
     return Outcome(f"The node was the elected master; {elected} has taken over.", {"elected": elected})

@@ -32,8 +32,7 @@ async def traffic_removal(ctx: StepContext) -> Outcome:
         in_flight = await ctx.engine.in_flight(ctx.node.name)
         count = "an unknown number of" if in_flight is None else str(in_flight)
         return Outcome(
-            f"No traffic hook is configured, so clients must retry on another node. {count} requests are in flight "
-            "on this one.",
+            f"No traffic hook is configured, so clients must retry elsewhere. {count} requests are in flight.",
             {"in_flight": in_flight},
         )
     if not hook.leads_to(ctx.node):
@@ -83,8 +82,7 @@ async def _wait_for_requests(ctx: StepContext, hook: TrafficHook, answer: str, e
     raise StepFailedError(
         f"{late}, so the node was not stopped",
         evidence=evidence,
-        remedy="list them with GET _tasks?actions=indices:data/*&detailed, cancel them or allow more time, then try "
-        "again",
+        remedy="list them with GET _tasks?actions=indices:data/*&detailed, cancel them or wait longer, then try again",
     )
 
 

@@ -29,7 +29,7 @@ class AgentKeeper(AgentDriver, Keeper):
             except HostUnreachableError:
                 raise
             except DriverError as error:
-                return f"{error.message.removeprefix(f'{self.agent(node).host.name}: ')}; {error.remedy}"
+                return error.explanation.removeprefix(f"{self.agent(node).host.name}: ")
             return ""
 
         return {node.name: text for node, text in zip(nodes, await on_each(nodes, problem), strict=True) if text}

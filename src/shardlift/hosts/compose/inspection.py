@@ -82,7 +82,7 @@ class ComposeInspection(Hosts):
                 report = (await self._inspect([node], None))[0][node.name]
                 container = await self._services.require(place.service)
             except DriverError as error:
-                reports[node.name] = HostReport(unasked=f"{error.message}; {error.remedy}")
+                reports[node.name] = HostReport(unasked=error.explanation)
                 continue
             findings = tuple(checks.check_memory_mounts(place, container))
             if drift := await checks.check_drift(self._services, container, report.installed.version):

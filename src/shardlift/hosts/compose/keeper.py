@@ -36,7 +36,7 @@ class ComposeKeeper(ComposeDriver, Keeper):
             except HostUnreachableError:
                 raise
             except DriverError as error:
-                problems[node.name] = f"{error.message.removeprefix(f'{services.docker.host.name}: ')}; {error.remedy}"
+                problems[node.name] = error.explanation.removeprefix(f"{services.docker.host.name}: ")
         return problems
 
     async def keep_release(self, node: Node, *, key: str) -> None:

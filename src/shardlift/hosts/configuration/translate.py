@@ -108,9 +108,7 @@ def translate_created(
     edits, notes = Edits(), list[str]()
     for name in sorted(BOOTSTRAP & file.settings.keys()):
         edits.names[name] = None
-        notes.append(
-            f"Shardlift removed {name}: it is only for bootstrapping a new cluster, and this node joins an existing one"
-        )
+        notes.append(f"Shardlift removed {name}: it only bootstraps a new cluster, and this node joins an existing one")
     if source is not target.engine and "node.roles" in file.settings:
         before = _roles(file.settings["node.roles"])
         after = role_words(before, target)
@@ -186,8 +184,7 @@ def _rename(
             continue
         if removed.decide:
             raise DriverError(
-                f"{target} rejects {name}, and Shardlift does not remove it: {removed.why}",
-                remedy=removed.instead,
+                f"{target} rejects {name}, and Shardlift does not remove it: {removed.why}", remedy=removed.instead
             )
         new = None if removed.new is None else removed.renamed(name)
         if new is None:

@@ -173,11 +173,11 @@ def _read(text: str, file: str) -> tuple[Setting, ...]:
         where = f"line {mark.line + 1} of {file}" if mark else file
         if "\\t" in problem:
             problem = "it contains a tab where YAML allows only spaces"
-        raise DriverError(f"Shardlift cannot read {where}: {problem}", remedy="correct it, then try again") from None
+        raise DriverError(f"Shardlift cannot read {where}: {problem}", remedy="fix it, then try again") from None
     if root is None:
         return ()
     if not isinstance(root, MappingNode):
-        raise DriverError(f"{file} has no settings of the form `name: value`", remedy="correct it, then try again")
+        raise DriverError(f"{file} has no settings of the form `name: value`", remedy="fix it, then try again")
     entries = tuple(_entries(root, text, "", file))
     seen: dict[str, Setting] = {}
     for setting in (setting for entry in entries for setting in entry.settings()):
@@ -195,9 +195,7 @@ def _entries(section: MappingNode, text: str, prefix: str, file: str) -> Iterato
         start, key_end = key.start_mark.index, key.end_mark.index
         if not isinstance(key, ScalarNode):
             line = key.start_mark.line + 1
-            raise DriverError(
-                f"line {line} of {file} has a key that is not a string", remedy="correct it, then try again"
-            )
+            raise DriverError(f"line {line} of {file} has a key that is not a string", remedy="fix it, then try again")
         value_start, end = value.start_mark.index, _content_end(value, text)
         content = text[value_start:end]
         parts: tuple[Setting, ...] = ()

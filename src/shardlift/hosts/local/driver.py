@@ -180,9 +180,7 @@ class LocalDriver(AgentKeeper, Provisioner):
     async def restore(self, node: Node, image: Image, *, key: str, zone: str | None = None) -> Restored:
         """Replace one file after the other. A file that fits does not change again, so a crash does no harm."""
         if running := await self.process(node):
-            raise DriverError(
-                f"{node.name} is still running as process {running.pid}", remedy="stop it, then try again"
-            )
+            raise DriverError(f"{node.name} is still running as process {running.pid}", remedy="stop it and try again")
         paths, agent, unit = NodePaths.of(self._nodes, node), self.agent(node), self.unit(node)
         report, done = paths.backups / path_part(key, "key") / "restored.json", {"image": image.id, "key": key}
         await self._on(node, partial(_take_up, key=key))

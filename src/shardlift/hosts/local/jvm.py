@@ -138,7 +138,7 @@ def java_for(image: NeedsJava, found: Sequence[Jvm]) -> str | None:
     try:
         choose(image, found)
     except DriverError as error:
-        return f"{error.message}; {error.remedy}"
+        return error.explanation
     return None
 
 

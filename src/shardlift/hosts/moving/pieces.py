@@ -43,8 +43,7 @@ def _require_inside(path: PurePosixPath, kinds: Mapping[PurePosixPath, bytes]) -
     if path.is_absolute() or ".." in path.parts or path in kinds or behind:
         raise DriverError(
             f"the node's files contain the invalid path {named(str(path))}",
-            remedy="check whether the programs or processes of the engine's user on the old host have been tampered "
-            "with",
+            remedy="check the old host for tampering with the programs or processes of the engine's user",
         )
 
 

@@ -82,9 +82,7 @@ class Units(AgentKeeper, Revertible):
                 with doing(node.name, f"rehearsing the start with {rehearse.reference}") as activity:
                     rehearsal = await self._rehearse(node, report, rehearse)
                     if rehearsal.earlier:
-                        activity.what = (
-                            f"reusing the earlier rehearsal of {rehearse.reference}, because nothing has changed"
-                        )
+                        activity.what = f"reusing the earlier rehearsal of {rehearse.reference}: nothing has changed"
                     elif rehearsal.start_s is not None:
                         activity.what += f" (the copy started in {rehearsal.start_s:.0f} s)"
             return replace(report, rehearsal=rehearsal)
@@ -100,7 +98,7 @@ class Units(AgentKeeper, Revertible):
                     own = await agent.read(self.unit(node), *self.settings_files(node)) if report.certificates else None
             except DriverError as error:
                 return HostReport(
-                    unasked=f"{error.message}; {error.remedy}" if error.remedy else error.message,
+                    unasked=error.explanation,
                     cannot_empty=(error.message, str(error.remedy)) if isinstance(error, OutdatedAgentError) else None,
                 )
             files = await asyncio.to_thread(transport_certificates, own, report.config) if own else ()
@@ -116,7 +114,7 @@ class Units(AgentKeeper, Revertible):
         except HostUnreachableError:
             raise
         except DriverError as error:  # only a person can decide what the file should say
-            return Rehearsal(starts=False, cause=f"{error.message}; {error.remedy}")
+            return Rehearsal(starts=False, cause=error.explanation)
         files = {name: change.content for name, change in changes.items()}
         ended = await rehearsed(self.agent(node), self.unit(node), report.installed.version, image, files)
         links = (

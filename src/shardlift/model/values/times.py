@@ -105,8 +105,7 @@ def _hours(text: str) -> tuple[Hours, ...]:
     if of_night and on != EVERY_DAY and end != DAY_MIN:
         first, second = (Hours(_later(on, ahead), begin, end, zone) for ahead in (0, 1))
         raise WrongValueError(
-            f"{text!r} could mean the night before or after that day",
-            f'write "{first}" or "{second}"',
+            f"{text!r} could mean the night before or after that day", f'write "{first}" or "{second}"'
         )
     return (Hours(on, begin % DAY_MIN, end, zone),)
 
@@ -148,8 +147,7 @@ def _until_day(text: str, typed: Hours, last: frozenset[int]) -> tuple[Hours, ..
     length_min = ((min(last) - min(on)) * DAY_MIN + end - begin) % _WEEK_MIN or _WEEK_MIN
     if on == last and end <= begin:
         raise WrongValueError(
-            f"{text!r} could end on the next day or in the next week",
-            'write "sat 22:00 - sun 04:00", with the end day',
+            f"{text!r} could end on the next day or in the next week", 'write "sat 22:00 - sun 04:00", with the end day'
         )
     return _lasting(_later(on, begin // DAY_MIN), begin % DAY_MIN, length_min, zone)
 

@@ -33,8 +33,7 @@ def remedy(rule_input: RuleInput, name: str, decider: str) -> str:
         "node_version": f"add a data node with the same version as the node that holds the copy{or_in_place}",
         "disk_threshold": "free up disk space on the other nodes or add a data node, until GET _cat/allocation?v shows "
         f"enough space for the copy{or_in_place}",
-        "replica_after_primary_active": f"start the node that holds the primary of {name}, or restore the index from a "
-        "snapshot",
+        "replica_after_primary_active": f"start the node that holds the primary of {name}, or restore a snapshot of it",
     }.get(decider, "add a data node that can hold the copy, then try again")
 
 

@@ -67,10 +67,11 @@ def useless(seen: Observation, image: Image) -> str | None:
 
 def plan_rebuilds(seen: Observation, image: Image, bodies: Mapping[str, IndexBody]) -> ReindexPlan:
     """Plan the indices that are too old, the smallest first. `bodies`: by name; closed indices may be missing."""
-    sizes = {index.name: _size_bytes(seen, index.name) for index in seen.indices}
+    old = too_old(seen, image)
+    sizes = {index.name: _size_bytes(seen, index.name) for index in old}
     rebuilds, findings = [], []
     oldest = min(seen.nodes, key=lambda node: node.release)
-    for index in sorted(too_old(seen, image), key=lambda one: (sizes[one.name] or 0, one.name)):
+    for index in sorted(old, key=lambda one: (sizes[one.name] or 0, one.name)):
         body = bodies.get(index.name, IndexBody(index.name))
         size_bytes = sizes[index.name]
         if disposable(index):
@@ -191,11 +192,7 @@ def _state(seen: Observation, index: IndexSeen) -> Iterator[tuple[str, str, str]
     if found := [key for key in _OTHER_BLOCKS if index.settings.get(key) == "true"]:
         # With a block of its metadata, the engine accepts only a request that lifts such a block, and nothing else.
         lifts = join_remedies(" and ", (put_index(index.name, key, None) for key in found))
-        yield (
-            "an index block prevents it",
-            f"{' and '.join(found)}: true",
-            lifts + ", then try again",
-        )
+        yield ("an index block prevents it", f"{' and '.join(found)}: true", lifts + ", then try again")
     missing = [
         group
         for group, copies in seen.groups.items()

@@ -39,13 +39,13 @@ def plan_aliases(
         add = change.as_request()
         if alias in target.indices or alias in target.data_streams:
             reason = "an index or data stream has this name; a client may have created it by writing to the alias"
-            yield Missing("alias", alias, reason, f"copy its documents elsewhere and delete it, then {add}")
+            yield Missing("alias", alias, reason, "copy its documents elsewhere and delete it, then " + add)
         elif current and current.keys().isdisjoint(saved.members(alias)):
             reason = f"it now points to {some([*map(named, current)])}, so searches could return documents twice"
-            yield Missing("alias", alias, reason, f"to search both, {add}")
+            yield Missing("alias", alias, reason, "to search both, " + add)
         elif None in owners.values() or None in current.values():
             reason = "Shardlift could not read its filter, routing and write index"
-            yield Missing("alias", alias, reason, f"add those options if it had any, then {add}")
+            yield Missing("alias", alias, reason, "add those options if it had any, then " + add)
         else:
             yield change
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 
 from shardlift.model.cluster_objects import Body, ClusterObjects, ObjectKind
@@ -127,10 +127,10 @@ def _matching(index: str, templates: Mapping[str, Body]) -> list[str]:
     return [name for name, body in templates.items() if any(matches(one, index) for one in body["index_patterns"])]
 
 
-def _of_settings(settings: Body, user: str, *, optional: Collection[ObjectKind] = ()) -> Iterator[Dependency]:
+def _of_settings(settings: Body, user: str) -> Iterator[Dependency]:
     for key, value in flatten(settings):
         if (kind := _SETTINGS.get(key)) and value not in (None, "", "_none"):
-            yield Dependency(kind, str(value), user, kind in optional)
+            yield Dependency(kind, str(value), user)
 
 
 def flatten(settings: Body, prefix: str = "") -> Iterator[tuple[str, object]]:

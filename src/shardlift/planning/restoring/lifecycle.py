@@ -40,7 +40,7 @@ class Assignment:
         if self.kind is ObjectKind.ILM_POLICY:
             return request("POST {}/_ilm/remove", self.index)
         settings = request("PUT {}/_settings", self.index, body=ISM_OFF)
-        return f"{settings}, then {request('POST _plugins/_ism/remove/{}', self.index)}"
+        return settings + ", then " + request("POST _plugins/_ism/remove/{}", self.index)
 
 
 def find_assignments(

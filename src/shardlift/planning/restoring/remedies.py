@@ -16,17 +16,14 @@ from shardlift.text.readable import some
 def unknown_object(needed: Dependency) -> Missing:
     reason = f"{named(needed.user)} refers to it, and Shardlift has no saved definition"
     create = request("PUT " + needed.kind.path, needed.name)
-    return Missing(needed.kind, needed.name, reason, f"send your definition with {create}")
+    return Missing(needed.kind, needed.name, reason, "send your definition with " + create)
 
 
 def no_stream_template(stream: str) -> Missing:
     template = {"index_patterns": [stream], "data_stream": {}, "priority": 500}
-    return Missing(
-        ObjectKind.INDEX_TEMPLATE,
-        stream,
-        f"no index template matches the data stream {named(stream)}, so it cannot roll over",
-        f"add your mappings and settings to {request('PUT _index_template/{}', stream, body=template)}",
-    )
+    reason = f"no index template matches the data stream {named(stream)}, so it cannot roll over"
+    create = request("PUT _index_template/{}", stream, body=template)
+    return Missing(ObjectKind.INDEX_TEMPLATE, stream, reason, "add your mappings and settings to " + create)
 
 
 def detached(index: str, stream: str, engine: EngineKind) -> Missing:
@@ -36,7 +33,7 @@ def detached(index: str, stream: str, engine: EngineKind) -> Missing:
         remedy = request("POST _data_stream/_modify", body={"actions": [add]})
     else:
         body = {"source": {"index": index}, "dest": {"index": stream, "op_type": "create"}}
-        remedy = f"copy its documents with {request('POST _reindex', body=body)}"
+        remedy = "copy its documents with " + request("POST _reindex", body=body)
     reason = f"it is restored, but no longer part of the data stream {named(stream)}"
     return Missing("backing_index", index, reason, remedy)
 

@@ -192,8 +192,7 @@ def master_quorum(rule_input: RuleInput) -> Iterator[Finding]:
     problem = temporary_master_problem(rule_input) if rule_input.node is None and moved_masters(rule_input) else None
     if problem is not None:
         yield warns(
-            reason="no temporary master can join before the masters change zones, because that could cause a split "
-            "brain",
+            reason="adding a temporary master before the masters change zones could cause a split brain",
             evidence=problem,
             remedy="no action is needed: one master moves at a time, and the others form a majority",
         )

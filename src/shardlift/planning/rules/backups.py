@@ -11,7 +11,7 @@ from shardlift.model.backups import own_repository
 from shardlift.model.cluster import COMPOSE, COMPOSE_SSH, HERE
 from shardlift.model.finding import FindingTag
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
-from shardlift.text.printed import command, named, request
+from shardlift.text.printed import named, request
 from shardlift.text.readable import counted, some
 from shardlift.text.remedy import advise
 
@@ -87,7 +87,7 @@ def snapshot_needed(rule_input: RuleInput, without: str) -> Iterator[Finding]:
 
 def rotation_remedy(cluster: str) -> str:
     """Return how to get a restorable snapshot after a rollback."""
-    return advise("run `{}`, then take a new snapshot", command("shardlift snapshot rotate {}", cluster))
+    return advise("run `shardlift snapshot rotate {}`, then take a new snapshot", cluster)
 
 
 def snapshot_option(rule_input: RuleInput) -> str:
@@ -103,11 +103,12 @@ def way_back_permitted(rule_input: RuleInput) -> Iterator[Finding]:
     log.
     """
     if lacking := rule_input.seen.lacking:
-        role = command("shardlift cluster role {} --upgrade", rule_input.cluster.engine)
         yield warns(
             reason="the account lacks the permissions for restores and rollbacks",
             evidence=f"missing: {some(lacking)}",
-            remedy=advise("grant it the roles that `{}` prints", role),
+            remedy=advise(
+                "grant it the roles that `shardlift cluster role {} --upgrade` prints", rule_input.cluster.engine
+            ),
         )
 
 
@@ -139,7 +140,7 @@ def _take(rule_input: RuleInput) -> str:
     cluster, seen = rule_input.cluster, rule_input.seen
     working = [one for one in seen.repositories if not (one.read_only or one.problem or one.unsafe)]
     if _has_own_repository(rule_input):
-        return advise("run `{}`", command("shardlift snapshot create {}", cluster.name))
+        return advise("run `shardlift snapshot create {}`", cluster.name)
     if not working and any(one.unsafe for one in seen.repositories):
         return rotation_remedy(cluster.name)
     if not working:

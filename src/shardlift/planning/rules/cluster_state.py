@@ -148,8 +148,7 @@ def no_open_searches(rule_input: RuleInput) -> Iterator[Finding]:
     names = [node.name for node in rule_input.to_stop if node.name in held]
     if names:
         yield warns(
-            reason="scrolls or points in time are open; they are lost when their node stops, so an export can miss "
-            "documents",
+            reason="scrolls or points in time are open; a node stop ends them, so an export can miss documents",
             evidence=f"open search contexts: {some([f'{held[name]} on {name}' for name in names])}",
             remedy="let exports finish first; afterwards, repeat any export that does not check `_shards.failed`",
         )
@@ -170,8 +169,7 @@ def load_low(rule_input: RuleInput) -> Iterator[Finding]:
                     node.name,
                     reason="the node is too busy, or its load is unknown",
                     evidence=f"{what} is unknown" if value is None else f"{what} is {value:.2f}, the limit is {limit}",
-                    remedy="wait until GET _cat/nodes shows lower load and CPU usage, or set cluster_load_check to "
-                    "false",
+                    remedy="wait until GET _cat/nodes shows a lower load, or set cluster_load_check to false",
                 )
 
 

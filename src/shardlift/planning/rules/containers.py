@@ -8,7 +8,6 @@ from shardlift.model import Finding, NodeSeen, TaskKind
 from shardlift.model.containers import advise_mount
 from shardlift.model.readiness import DataMount
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
-from shardlift.text.printed import command
 from shardlift.text.remedy import advise
 
 _IN_MEMORY = frozenset({"tmpfs", "ramfs"})
@@ -61,9 +60,9 @@ def cluster_stays_reachable(rule_input: RuleInput) -> Iterator[Finding]:
             reason="the cluster is unreachable while the node behind its only URL is down",
             evidence=f"Shardlift has one URL for {len(cluster.nodes)} nodes",
             remedy=advise(
-                "unless that URL is a load balancer, adopt the cluster again with the URLs of several nodes, or "
-                "with `{}`",
-                command("shardlift cluster adopt {} --compose DIRECTORY", cluster.name),
+                "unless that URL is a load balancer, adopt the cluster again with the URLs of several nodes, or with "
+                "`shardlift cluster adopt {} --compose DIRECTORY`",
+                cluster.name,
             ),
         )
 

@@ -14,7 +14,7 @@ from shardlift.planning.rules.next_start import host_quiet
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.releases.built_in import is_built_in
 from shardlift.releases.dates import releases
-from shardlift.text.printed import command, request
+from shardlift.text.printed import request
 from shardlift.text.readable import release_name, some
 from shardlift.text.remedy import advise
 
@@ -133,9 +133,7 @@ def _way_back(rule_input: RuleInput) -> str:
     cluster = rule_input.cluster
     if cluster.kept is None:
         return "restore an earlier snapshot into a new cluster"
-    return advise(
-        "run `{}`, which deletes all writes since the upgrade", command("shardlift task rollback {}", cluster.name)
-    )
+    return advise("run `shardlift task rollback {}`, which deletes all writes since the upgrade", cluster.name)
 
 
 def _third_version(rule_input: RuleInput, running: set[Version]) -> Iterator[Finding]:
@@ -173,9 +171,8 @@ def _rebuild(rule_input: RuleInput, index: IndexSeen) -> str:
     cluster, name = rule_input.cluster, index.name
     if is_system(index) and not (cluster.id and disposable(index)):
         return rebuild_by_engine(index, rule_input.seen)
-    how = command("shardlift reindex {} --for {}", cluster.name, rule_input.image.reference)
     ways = (
-        advise("rebuild all old indices with `{}`", how)
+        advise("rebuild all old indices with `shardlift reindex {} --for {}`", cluster.name, rule_input.image.reference)
         if cluster.id
         else advise("reindex it into a new index; Shardlift can do that after `shardlift cluster adopt NAME URL`")
     )
@@ -334,8 +331,7 @@ def _package_obtainable(name: str, host: HostReport, image: Image) -> Iterator[F
     if host.installed.version not in offered:
         yield warns(
             name,
-            reason="the host's package repository no longer provides the current version, so the node could not be "
-            "reverted",
+            reason="the package repository no longer has the current version, so the node cannot be reverted",
             evidence=f"{host.installed.version} is missing; available versions: {', '.join(host.offered[-5:])}",
             remedy=advise(
                 "add that package to Shardlift (`shardlift image add FILE`), or accept that a failed node will need"
@@ -351,10 +347,7 @@ def _unobtainable(name: str, host: HostReport, image: Image) -> Finding:
             name,
             reason="the host cannot read its package repository",
             evidence=host.source_problem,
-            remedy=advise(
-                "repair the repository; or add the package to Shardlift, which uploads it to the host: `shardlift "
-                "image add FILE`"
-            ),
+            remedy=advise("repair the repository; or let Shardlift upload the package: `shardlift image add FILE`"),
         )
     return blocks(
         name,
@@ -374,9 +367,7 @@ def _plugins_obtainable(name: str, host: HostReport, image: Image) -> Iterator[F
             name,
             reason="the node has additional plugins, which must match the new version",
             evidence=", ".join(f"{plugin.name} {plugin.version}" for plugin in missing),
-            remedy=advise(
-                "download each plugin's .zip file for {}, then run `shardlift image add FILE`", image.version
-            ),
+            remedy=advise("download each plugin's .zip file for {}, and run `shardlift image add FILE`", image.version),
         )
 
 

@@ -124,8 +124,7 @@ def allocation_enabled(rule_input: RuleInput) -> Iterator[Finding]:
         if own.lower() != "all":
             yield blocks(
                 index.name,
-                reason="shard allocation is restricted for this index, so its copies would stay unassigned after a "
-                "restart",
+                reason="shard allocation is restricted for this index, so a restart would leave its copies unassigned",
                 evidence=f"{_INDEX_ENABLE} is {own!r}",
                 remedy=put_index(index.name, _INDEX_ENABLE, None),
             )

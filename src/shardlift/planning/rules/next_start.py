@@ -139,8 +139,7 @@ def host_quiet(name: str, host: HostReport, rule_input: RuleInput) -> Iterator[F
             reason="the clocks of the host and Shardlift disagree",
             evidence=f"they differ by {abs(host.ahead_s) / 60:.0f} minutes; the host is "
             f"{'ahead' if host.ahead_s > 0 else 'behind'}",
-            remedy="synchronize the clock, or nodes may reject each other's certificates; `timedatectl` shows its "
-            "status",
+            remedy="synchronize the clock, or nodes may reject each other's certificates; see `timedatectl`",
         )
     for file, end_s in host.certificates:
         if end_s is not None and end_s - now_s < _CERTIFICATE_S:

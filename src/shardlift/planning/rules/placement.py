@@ -114,8 +114,7 @@ def closed_indices_replicated(rule_input: RuleInput) -> Iterator[Finding]:
         if index.name not in routed:
             yield blocks(
                 index.name,
-                reason="the engine does not relocate this closed index, so its data would be lost when the node is "
-                "emptied",
+                reason="the engine does not relocate this closed index, so emptying the node would lose its data",
                 evidence="it is not in the routing table",
                 remedy=advise(
                     "{} and wait for green{}, or {}",
@@ -190,8 +189,7 @@ def _search_nodes(rule_input: RuleInput, *, mounted: bool) -> Iterator[Finding]:
         if len(node.roles) > 1:
             yield blocks(
                 node.name,
-                reason="OpenSearch 3 does not allow the role search together with other roles, so this node would "
-                "not start",
+                reason="OpenSearch 3 forbids combining the role search with other roles, so this node would not start",
                 evidence=f"its roles are {', '.join(sorted(node.roles))}",
                 remedy="remove the role search from node.roles, and restart the node",
             )
@@ -222,8 +220,7 @@ def dangling_indices(rule_input: RuleInput) -> Iterator[Finding]:
     elif found:
         yield warns(
             some(list(found)),
-            reason=f"{counted(len(found), 'index is', 'indices are')} dangling, and would be lost when a node is "
-            "evacuated",
+            reason=f"{counted(len(found), 'index is', 'indices are')} dangling, and would be lost in an evacuation",
             evidence="GET _dangling lists them",
             remedy=advise(
                 "for each index_uuid in GET _dangling, import the index with {}; or {}, which deletes all its "

@@ -34,8 +34,7 @@ def no_removed_settings(rule_input: RuleInput) -> Iterator[Finding]:
     for key, paths, removed in _removed(rule_input, templates):
         report = warns if removed.usual else blocks
         yield report(
-            reason=f"{rule_input.image.reference} cannot create indices from templates that contain an unsupported "
-            "setting",
+            reason=f"{rule_input.image.reference} cannot create indices from templates with an unsupported setting",
             evidence=f"{key} is in {some(paths)}",
             remedy=f"{request('GET {}/{}', *paths[0].split('/', 1))}, and store the returned template again without "
             f"the setting{_instead(key, removed)}",
@@ -145,8 +144,7 @@ def _removed_from_indices(rule_input: RuleInput, indices: Mapping[str, list[str]
         else:
             yield blocks(
                 some(names),
-                reason="the target version does not support a setting of these indices, so upgraded nodes reject "
-                "their shards",
+                reason="these indices have an unsupported setting, so upgraded nodes reject their shards",
                 evidence=key,
                 remedy=_while_closed(rule_input, names, key),
             )

@@ -43,8 +43,7 @@ def balance_findings(seen: Observation, change: ForcedZones, final: Sequence[str
         unfit = [index.name for index in seen.indices if _fits(index, before) and not _fits(index, after)]
         yield (blocks if unfit else warns)(
             some(unfit),
-            reason="after the move, the engine will reject new indices whose number of copies is not a multiple of "
-            f"{after}",
+            reason=f"after the move, the engine rejects new indices whose copy count is not a multiple of {after}",
             evidence=f"{BALANCE} is true, and the number of forced values changes from {before} to {after}",
             remedy=advise(
                 "{}; after the move, change number_of_replicas in the index templates, and enable the setting again",

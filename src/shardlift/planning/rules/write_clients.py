@@ -39,8 +39,7 @@ def write_clients_supported(rule_input: RuleInput) -> Iterator[Finding]:
         target.version.major >= _FIRST_WITHOUT_TYPES[target.engine]
     ):
         yield warns(
-            reason=f"{release_name(target.reference)} rejects bulk requests that contain _type, which many log "
-            "shippers send",
+            reason=f"{release_name(target.reference)} rejects bulk requests with _type, which log shippers often send",
             evidence=evidence,
             remedy=f"before the upgrade, {_SWITCHES}, and remove document_type from Logstash outputs"
             + (f"; {beats}" if opensearch else ""),

@@ -155,10 +155,8 @@ def _expanded(rule_input: RuleInput, nodes: Counter[str], forced: Iterable[str])
     if names and room < nodes.total() and not all(node.exempts_expanded for node in rule_input.seen.nodes):
         yield warns(
             some(names),
-            reason=f"the cluster will stay yellow: only {room} of {nodes.total()} copies of these indices can be "
-            "allocated",
-            evidence="auto_expand_replicas requests a copy on every data node, and this version applies awareness to "
-            "those copies",
+            reason=f"the cluster will stay yellow: only {room} of {nodes.total()} copies can be allocated",
+            evidence="auto_expand_replicas requests a copy per data node, and this version applies awareness to them",
             remedy="give each zone the same number of data nodes, or accept it: no data is at risk",
         )
 
@@ -169,11 +167,9 @@ def _other_attributes(rule_input: RuleInput) -> Iterator[Finding]:
         if other != attribute:
             yield warns(
                 some(sorted(rule_input.to_zones)),
-                reason=f"these nodes get a new {attribute} but keep their {other}, which is also an awareness "
-                "attribute",
+                reason=f"these nodes get a new {attribute} but keep their {other}, another awareness attribute",
                 evidence=f"{AWARE_OF} is {','.join(aware)}",
-                remedy=f"if that value is incorrect in the new location, change node.attr.{other} afterwards, and "
-                "restart them",
+                remedy=f"if that is incorrect in the new location, change node.attr.{other} and restart them",
             )
 
 

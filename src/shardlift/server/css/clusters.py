@@ -1,7 +1,5 @@
 """ListClusters and ShowCluster: what Shardlift has stored of a cluster, and what the cluster itself says now."""
 
-# ruff: noqa: FAST003  # the path parameters are those of the dependencies, which ruff does not follow across modules
-
 from __future__ import annotations
 
 from collections.abc import Sequence
@@ -80,8 +78,7 @@ class ClusterDetail(CssDocument):
     actions: list[str] = Field(description="Running operations: UPGRADING, AZ_MIGRATION, REPLACING or REBOOTING")
     action_progress: dict[str, str] = Field(description="Progress in percent", examples=[{"UPGRADING": "33%"}])
     failed_reason: FailedReason | None = Field(
-        description="Why the cluster is not responding, why its last task failed, or which nodes are missing; "
-        "otherwise null"
+        description="Why the cluster is unreachable or its last task failed, or which nodes are missing; else null"
     )
     datastore: Datastore = Field(description="Engine, version and image")
     instances: list[Instance] = Field(description="The nodes")
@@ -104,10 +101,7 @@ class ClusterList(CssDocument):
 @router.get("/clusters", summary="ListClusters: the project's clusters")
 @serves(Right.READ)
 async def list_clusters(
-    caller: Annotated[Caller, Depends(css_caller)],
-    start: Start = None,
-    offset: Offset = None,
-    limit: Limit = 10,
+    caller: Annotated[Caller, Depends(css_caller)], start: Start = None, offset: Offset = None, limit: Limit = 10
 ) -> ClusterList:
     """Returns one page of the clusters in the project."""
     page = await caller.service.clusters(caller.project_id, start=start or offset or 1, limit=limit)

@@ -57,9 +57,7 @@ class ImageInfo(CssDocument):
 class ImageList(CssDocument):
     """Images to which the cluster can be upgraded."""
 
-    need_upload_upgrade_plugin: bool = Field(
-        default=False, description="Always false: an image includes its own plugins"
-    )
+    need_upload_upgrade_plugin: bool = Field(default=False, description="Always false: an image includes its plugins")
     image_info_list: list[ImageInfo] = Field(description="The images, by priority")
     total_size: int = Field(description="Total count")
 
@@ -104,9 +102,7 @@ class UpgradeDetailInfo(CssDocument):
 
     id: str = Field(description="Task ID; the `action_id` of a retry")
     start_time: Time = Field(validation_alias="created_at", description="Start time of the upgrade, UTC")
-    end_time: Time = Field(
-        validation_alias="ended_at", description="End time of the upgrade, UTC; empty while it is running"
-    )
+    end_time: Time = Field(validation_alias="ended_at", description="End time of the upgrade, UTC; empty until then")
     status: Literal["RUNNING", "SUCCESS", "FAILED", "PARTIAL_FAILED"] = Field(description="Task status")
     agency_name: str = Field(validation_alias="agency", description="Agency name from the request")
     image_info: ImageInfo | None = Field(default=None, description="The target image; absent for a zone change")

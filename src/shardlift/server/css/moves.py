@@ -1,7 +1,5 @@
 """The other CSS calls that work on nodes one by one: zone changes, node replacement and restarts."""
 
-# ruff: noqa: FAST003  # the path parameters are those of the dependencies, which ruff does not follow across modules
-
 from __future__ import annotations
 
 from typing import Annotated, Literal

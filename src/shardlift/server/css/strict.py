@@ -27,9 +27,7 @@ def check_upgrade(cluster: Cluster) -> None:
     """Raise ApiError unless each zone has two nodes of each type that it has at all."""
     for (zone, kind), count in Counter((node.zone, node.instance_type) for node in cluster.nodes).items():
         if count < _IN_A_ZONE:
-            raise _refused(
-                CHECK_FAILED, f"requires two nodes of each type in each zone, and {zone} has one {kind} node"
-            )
+            raise _refused(CHECK_FAILED, f"requires two nodes of each type per zone, and {zone} has one {kind} node")
 
 
 def check_retry(task: Task) -> None:
@@ -53,9 +51,7 @@ def check_zones(cluster: Cluster, asked: MigrateRequest) -> None:
         return
     present, target = {node.zone for node in cluster.nodes}, {*listed(asked.target)}
     if left := sorted(present - target):
-        raise _refused(
-            BAD_AZ, f"keeps all current zones in a {MULTI_AZ_CHANGE}, and target_az does not include {left[0]}"
-        )
+        raise _refused(BAD_AZ, f"keeps all current zones in a {MULTI_AZ_CHANGE}, and target_az omits {left[0]}")
     if len(target) > _ZONES_MAX:
         raise _refused(BAD_AZ, f"allows at most {_ZONES_MAX} zones per cluster, and target_az has {len(target)}")
     if len(present) > 1:

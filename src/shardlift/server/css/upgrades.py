@@ -1,7 +1,5 @@
 """The upgrade calls of the CSS API. Each call translates its request for the service, and the result for CSS."""
 
-# ruff: noqa: FAST003  # the path parameters are those of the dependencies, which ruff does not follow across modules
-
 from __future__ import annotations
 
 from dataclasses import replace
@@ -91,10 +89,7 @@ async def list_images(
     offset: Annotated[Annotated[int, Field(ge=0)], Whole, Query(description="0-based index of the first image")] = 0,
     limit: Annotated[Counted, Whole, Query(description="Images per page")] = _PAGE_MAX,
 ) -> ImageList:
-    """Target images, most recommended first.
-
-    By default, all are on one page, because Terraform reads only the first.
-    """
+    """Most recommended first. By default, all are on one page, because Terraform reads only the first."""
     if upgrade_type not in UPGRADE_TYPES:
         raise ApiError(BAD_PARAMETER, f"upgrade_type: must be one of {', '.join(UPGRADE_TYPES)}.")
     if upgrade_type == "same" and request.app.state.emulation is not None:

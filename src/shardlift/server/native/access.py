@@ -1,7 +1,5 @@
 """The caller of the native API, and whose clusters and tasks they see."""
 
-# the path parameters are those of the dependencies, which ruff does not follow across modules
-
 from __future__ import annotations
 
 from dataclasses import replace

@@ -1,13 +1,11 @@
 """Creating and deleting clusters, and their traffic hooks, in the native API."""
 
-# ruff: noqa: FAST003  # the path parameters are those of the dependencies, which ruff does not follow across modules
-
 from __future__ import annotations
 
 from typing import Annotated
 
 from fastapi import APIRouter
-from pydantic import AliasPath, BaseModel, BeforeValidator, ConfigDict, Field
+from pydantic import BeforeValidator, Field
 
 from shardlift.access.rights import serves
 from shardlift.errors import UsageError
@@ -19,7 +17,7 @@ from shardlift.server.bodies import native_parsed
 from shardlift.server.docs import body_of
 from shardlift.server.native.access import OfCluster, SignedIn, one_project
 from shardlift.server.native.operations import OperationDocument
-from shardlift.server.native.schemas.base import Document, ImageRef
+from shardlift.server.native.schemas.base import Body, Document, ImageRef, read_from
 from shardlift.server.native.schemas.clusters import TrafficHookDocument
 from shardlift.service.service import Service
 
@@ -28,14 +26,8 @@ router = APIRouter(prefix="/api/v1/clusters", tags=["native"])
 Seconds = Annotated[float, BeforeValidator(duration)]
 
 
-def _read_mib(value: object) -> int:
-    return size(value, "mib")
-
-
-class SimulationBody(BaseModel):
+class SimulationBody(Body):
     """Data size and speed of a simulated cluster."""
-
-    model_config = ConfigDict(extra="forbid")
 
     data_bytes: Annotated[int, BeforeValidator(size)] = Field(
         default=2**30, ge=0, le=2**60, description="Size of all primaries"
@@ -45,10 +37,8 @@ class SimulationBody(BaseModel):
     speed: float = Field(default=60, description="Simulated seconds per real second")
 
 
-class CreateBody(BaseModel):
+class CreateBody(Body):
     """A new cluster."""
-
-    model_config = ConfigDict(extra="forbid")
 
     name: str = Field(description="4 to 32 letters, digits, - or _, starting with a letter")
     image: ImageRef = Field(description="Image that its nodes run: `opensearch:3.4.0` or an image ID")
@@ -64,16 +54,14 @@ class CreateBody(BaseModel):
         default="local", description="`local` for real nodes on the server's machine, or `sim`"
     )
     strategy: Strategy = Field(default=Strategy.AUTO, description="Default upgrade strategy")
-    heap_mib: Annotated[int, BeforeValidator(_read_mib)] | None = Field(
+    heap_mib: Annotated[int, BeforeValidator(lambda value: size(value, "mib"))] | None = Field(
         default=None, ge=1, le=2**20, description="Heap size of each node; null for the default"
     )
     simulation: SimulationBody | None = Field(default=None, description="Only for `sim`; null for the defaults")
 
 
-class HookBody(BaseModel):
+class HookBody(Body):
     """How to remove a node from the load balancer before it stops. Each kind has its own fields."""
-
-    model_config = ConfigDict(extra="forbid")
 
     kind: HookKind = Field(description="Type of hook")
     command: tuple[str, ...] = Field(default=(), description="Program and arguments; {action} and {node} or {address}")
@@ -93,10 +81,10 @@ class HookBody(BaseModel):
 class HookAnswer(Document):
     """The cluster's current hook."""
 
-    cluster_id: str = Field(validation_alias=AliasPath("cluster", "id"), description="Cluster ID")
-    name: str = Field(validation_alias=AliasPath("cluster", "name"), description="Cluster name")
-    traffic_hook: TrafficHookDocument | None = Field(
-        validation_alias=AliasPath("cluster", "traffic_hook"), description="The hook, without secrets; null for none"
+    cluster_id: str = read_from("cluster.id", "Cluster ID")
+    name: str = read_from("cluster.name", "Cluster name")
+    traffic_hook: TrafficHookDocument | None = read_from(
+        "cluster.traffic_hook", "The hook, without secrets; null for none"
     )
     left_out: list[str] = Field(
         validation_alias="out", description="Nodes that an earlier hook removed from the load balancer"

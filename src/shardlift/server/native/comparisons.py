@@ -7,7 +7,7 @@ from dataclasses import asdict
 from typing import Annotated, Literal
 
 from fastapi import APIRouter, Path, Query
-from pydantic import BaseModel, ConfigDict, Field, PositiveInt
+from pydantic import BaseModel, Field, PositiveInt
 
 from shardlift.access.rights import Right, require, serves
 from shardlift.comparing.gate import gate_failures
@@ -20,7 +20,7 @@ from shardlift.server.bodies import native_parsed
 from shardlift.server.docs import body_of
 from shardlift.server.native.access import OfCluster
 from shardlift.server.native.operations import OperationDocument
-from shardlift.server.native.schemas.base import Document, ImageRef, Text
+from shardlift.server.native.schemas.base import Body, Document, ImageRef, Text
 from shardlift.server.native.schemas.summaries import SummaryDocument
 from shardlift.service.operations import operation_of
 from shardlift.service.tasks.comparisons import CompareRequest, Comparisons
@@ -51,10 +51,8 @@ class SamplingBody(BaseModel):
     skipped: list[SkippedLines] = Field(default=[], max_length=len(Skip), description="Grouped by reason")
 
 
-class CompareBody(BaseModel):
+class CompareBody(Body):
     """What to compare."""
-
-    model_config = ConfigDict(extra="forbid")
 
     image: ImageRef = Field(description="The version to compare with")
     indices: list[Annotated[str, Field(max_length=255)]] = Field(
@@ -194,9 +192,7 @@ def _document(found: Located, job: Job, examples: Sequence[Example] | None = Non
     )
 
 
-@router.post(
-    "", summary="Compares query results with a new version", status_code=202, openapi_extra=body_of(CompareBody)
-)
+@router.post("", summary="Compares results with a new version", status_code=202, openapi_extra=body_of(CompareBody))
 @serves(Comparisons.begin)
 async def begin_comparison(found: OfCluster) -> ComparisonDocument:
     """Only for the owner of the state directory. The cluster is only read. Follow or abort it as an operation."""

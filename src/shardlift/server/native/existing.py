@@ -1,14 +1,12 @@
 """Clusters that Shardlift did not create, in the native API: checked by URL, adopted and forgotten."""
 
-# ruff: noqa: FAST003  # the path parameters are those of the dependencies
-
 from __future__ import annotations
 
 from dataclasses import replace
 from typing import Annotated
 
 from fastapi import APIRouter, Path, Query
-from pydantic import AliasPath, BaseModel, BeforeValidator, ConfigDict, Field, field_validator
+from pydantic import BeforeValidator, Field, field_validator
 
 from shardlift.access.rights import Right, serves
 from shardlift.model import Access, Image, Observation, SshLogin, Strategy
@@ -19,7 +17,7 @@ from shardlift.releases.plain import host_release
 from shardlift.server.bodies import native_parsed
 from shardlift.server.docs import body_of
 from shardlift.server.native.access import OfCluster, SignedIn, one_project
-from shardlift.server.native.schemas.base import Document, ImageRef
+from shardlift.server.native.schemas.base import Body, Document, ImageRef, read_from
 from shardlift.server.native.schemas.checks import CheckAnswer
 from shardlift.server.native.schemas.clusters import ClusterDocument
 from shardlift.server.native.summaries import with_verdict
@@ -32,10 +30,8 @@ from shardlift.summary.of_check import existing_verdict
 router = APIRouter(prefix="/api/v1", tags=["native"])
 
 
-class AccessBody(BaseModel):
+class AccessBody(Body):
     """How to reach and authenticate to a cluster's REST API."""
-
-    model_config = ConfigDict(extra="forbid")
 
     urls: Annotated[list[str], BeforeValidator(addresses.cluster_urls)] = Field(
         min_length=1, max_length=100, description="URLs of nodes or a proxy; any of them may be used"
@@ -50,19 +46,13 @@ class AccessBody(BaseModel):
 
     def access(self) -> Access:
         return Access(
-            tuple(self.urls),
-            self.authorization,
-            self.client_pem,
-            self.ca_pem,
-            self.fingerprint,
-            self.unverified,
+            tuple(self.urls), self.authorization, self.client_pem, self.ca_pem, self.fingerprint, self.unverified
         )
 
 
-class SpareHostBody(BaseModel):
+class SpareHostBody(Body):
     """A host to which nodes may move."""
 
-    model_config = ConfigDict(extra="forbid")
     zone: str = Field(min_length=1, max_length=64, description="Zone of the host")
 
 
@@ -120,10 +110,8 @@ class ExistingAnswer(CheckAnswer):
         )
 
 
-class SshBody(BaseModel):
+class SshBody(Body):
     """How to log in on the cluster's hosts. Keys come from the SSH configuration of the server's user."""
-
-    model_config = ConfigDict(extra="forbid")
 
     user: str | None = Field(
         default=None, min_length=1, max_length=64, description="SSH user; null for the one in the SSH configuration"
@@ -131,10 +119,8 @@ class SshBody(BaseModel):
     sudo_password: str | None = Field(default=None, description="Only for hosts where sudo requires a password")
 
 
-class ComposeBody(BaseModel):
+class ComposeBody(Body):
     """A running Docker Compose project."""
-
-    model_config = ConfigDict(extra="forbid")
 
     directory: str = Field(min_length=1, max_length=4096, description="Directory of the Compose file")
     host: str | None = Field(default=None, max_length=255, description="SSH host; null for the server's machine")
@@ -183,12 +169,10 @@ class AdoptedAnswer(Document):
 class HostDocument(Document):
     """The host of one node: how the engine is installed, and what could affect an upgrade."""
 
-    kind: str = Field(validation_alias=AliasPath("installed", "kind"), description="deb, rpm, archive or compose")
-    package: str = Field(validation_alias=AliasPath("installed", "package"), description="Name of the package")
-    version: str = Field(validation_alias=AliasPath("installed", "version"), description="Package version")
-    state: str = Field(
-        validation_alias=AliasPath("installed", "state"), description="Package status in dpkg, usually installed"
-    )
+    kind: str = read_from("installed.kind", "deb, rpm, archive or compose")
+    package: str = read_from("installed.package", "Name of the package")
+    version: str = read_from("installed.version", "Package version")
+    state: str = read_from("installed.state", "Package status in dpkg, usually installed")
     held: bool = Field(description="Whether the package is on hold")
     offered: list[str] = Field(description="Versions in the host's package repository, oldest first")
     source_problem: str = Field(description="Why the package repository is unavailable; empty if it is available")
@@ -200,21 +184,16 @@ class HostDocument(Document):
     config: str = Field(description="Directory of the configuration")
     edited: list[str] = Field(description="Configuration files of the package that operators have edited")
     drop_ins: list[str] = Field(description="Drop-ins of the systemd unit")
-    certificates: dict[str, float | None] = Field(
+    certificates: Annotated[dict[str, float | None], BeforeValidator(dict)] = Field(
         description="Certificates and their expiry in seconds since the epoch; null if unreadable"
     )
     java: str = Field(description="Directory of the JVM that the engine uses")
     java_version: str = Field(description="Package version")
-    free: dict[str, int] = Field(description="Free bytes by mount point")
+    free: Annotated[dict[str, int], BeforeValidator(dict)] = Field(description="Free bytes by mount point")
     extra_plugins: dict[str, str] = Field(description="Plugins that do not come with the package, and their versions")
     keystore: str = Field(description="none, plain, password or unknown")
     interferes: list[str] = Field(description="Units and cron files that could change the host during an upgrade")
     ahead_s: int = Field(description="Seconds by which the host's clock is ahead of Shardlift's")
-
-    @field_validator("certificates", "free", mode="before")
-    @classmethod
-    def _pairs(cls, value: object) -> object:
-        return dict(value) if isinstance(value, tuple) else value
 
     @field_validator("extra_plugins", mode="before")
     @classmethod
@@ -225,10 +204,7 @@ class HostDocument(Document):
 @router.post("/checks", summary="Checks an existing cluster, by its URL", openapi_extra=body_of(ExistingBody))
 @serves(check_existing)
 async def check_existing_cluster(caller: SignedIn) -> ExistingAnswer:
-    """Only for the owner of the state directory, because the server connects to this URL.
-
-    Changes and stores nothing.
-    """
+    """Only for the owner of the state directory, because the server connects to this URL. Stores nothing."""
     body = native_parsed(ExistingBody, caller.body)
     backend = caller.service.backend
 
@@ -276,9 +252,7 @@ async def list_spare_hosts(found: OfCluster) -> dict[str, str]:
 
 
 @router.put(
-    "/clusters/{cluster}/spare-hosts/{host}",
-    summary="Registers a spare host",
-    openapi_extra=body_of(SpareHostBody),
+    "/clusters/{cluster}/spare-hosts/{host}", summary="Registers a spare host", openapi_extra=body_of(SpareHostBody)
 )
 @serves(SpareHosts.add)
 async def add_spare_host(found: OfCluster, host: Host) -> dict[str, str]:

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Annotated
 
 from fastapi import APIRouter, Path
-from pydantic import BaseModel, ConfigDict, Field
+from pydantic import BaseModel, Field
 
 from shardlift.access.rights import Right, serves
 from shardlift.model import Image
@@ -15,7 +15,7 @@ from shardlift.server.bodies import native_parsed
 from shardlift.server.docs import body_of
 from shardlift.server.native.access import SignedIn
 from shardlift.server.native.operations import OperationDocument
-from shardlift.server.native.schemas.base import ImageDocument
+from shardlift.server.native.schemas.base import Body, ImageDocument
 from shardlift.service.home.images import ImageFiles
 from shardlift.service.service import Service
 
@@ -44,10 +44,8 @@ class NewReleases(BaseModel):
     releases: list[str] = Field(description="Such as `opensearch:3.8.0`, the newest of each engine first")
 
 
-class AddImageBody(BaseModel):
+class AddImageBody(Body):
     """A custom image."""
-
-    model_config = ConfigDict(extra="forbid")
 
     file: str = Field(
         min_length=1,

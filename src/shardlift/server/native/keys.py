@@ -1,14 +1,12 @@
 """Access keys, agencies and the audit log in the native API. Projects see their own; administrators change them."""
 
-# the path parameters are those of the dependencies, which ruff does not follow across modules
-
 from __future__ import annotations
 
 from datetime import datetime
 from typing import Annotated
 
 from fastapi import APIRouter, Path, Query, Request, Response
-from pydantic import BaseModel, ConfigDict, Field
+from pydantic import Field
 
 from shardlift.access.agencies import Agencies
 from shardlift.access.audit import Audit
@@ -19,27 +17,23 @@ from shardlift.server.bodies import native_parsed
 from shardlift.server.docs import body_of
 from shardlift.server.native.access import Limit, SignedIn, Start, one_project
 from shardlift.server.native.projects import CredentialsDocument, shown_once
-from shardlift.server.native.schemas.base import Document
+from shardlift.server.native.schemas.base import Body, Document
 
 router = APIRouter(prefix="/api/v1", tags=["native"])
 
 Ak = Annotated[str, Path(description="The access key's ID")]
 
 
-class KeyBody(BaseModel):
+class KeyBody(Body):
     """A new key of a project."""
-
-    model_config = ConfigDict(extra="forbid")
 
     name: str = Field(default="", description="Purpose of the key; at most 64 printable characters")
     administrator: bool = Field(default=False, strict=True, description="Whether it is an administrator key")
     viewer: bool = Field(default=False, strict=True, description="Whether it is read-only")
 
 
-class RotateBody(BaseModel):
+class RotateBody(Body):
     """A new secret and token for a key."""
-
-    model_config = ConfigDict(extra="forbid")
 
     overlap_s: int = Field(
         default=OVERLAP_DEFAULT_S,
@@ -48,10 +42,8 @@ class RotateBody(BaseModel):
     )
 
 
-class AgencyBody(BaseModel):
+class AgencyBody(Body):
     """A new agency."""
-
-    model_config = ConfigDict(extra="forbid")
 
     name: str = Field(description="1 to 64 letters, digits, - or _")
     actions: list[str] = Field(max_length=20, description="What it allows: upgrade, az_migrate, replace, restart")
@@ -149,9 +141,7 @@ async def create_key(request: Request, response: Response, caller: SignedIn) -> 
     return await shown_once(request, response, caller, made)
 
 
-@router.post(
-    "/keys/{ak}/rotate", summary="Generates a new secret and token for a key", openapi_extra=body_of(RotateBody)
-)
+@router.post("/keys/{ak}/rotate", summary="Rotates the secret and token of a key", openapi_extra=body_of(RotateBody))
 @serves(Keys.rotate)
 async def rotate_key(request: Request, response: Response, caller: SignedIn, ak: Ak) -> CredentialsDocument:
     """Only for administrators. Secrets from before the previous rotation are revoked immediately."""
@@ -181,9 +171,7 @@ async def list_agencies(caller: SignedIn) -> AgencyList:
 @router.post("/agencies", summary="Creates an agency", status_code=201, openapi_extra=body_of(AgencyBody))
 @serves(Agencies.create)
 async def create_agency(caller: SignedIn) -> AgencyList:
-    """Only for administrators. Once an agency exists, CSS requests must specify one. Returns all of the project's
-    agencies.
-    """
+    """Only for administrators. Once an agency exists, CSS requests must specify one. Returns all agencies."""
     body = native_parsed(AgencyBody, caller.body)
     project_id = await one_project(caller)
     await caller.service.agencies.create(project_id, body.name, tuple(body.actions))

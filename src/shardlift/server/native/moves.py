@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Annotated, Literal
 
 from fastapi import APIRouter
-from pydantic import BaseModel, BeforeValidator, ConfigDict, Field
+from pydantic import BeforeValidator, Field
 
 from shardlift.access.rights import serves
 from shardlift.model import InstanceType, Policy
@@ -17,6 +17,7 @@ from shardlift.server.css.schemas import Truth
 from shardlift.server.docs import body_of
 from shardlift.server.native.access import OfCluster
 from shardlift.server.native.policies import with_policy
+from shardlift.server.native.schemas.base import Body
 from shardlift.server.native.schemas.checks import CheckAnswer
 from shardlift.server.native.schemas.requests import PolicyBody
 from shardlift.server.native.schemas.tasks import TaskDocument
@@ -28,10 +29,9 @@ router = APIRouter(prefix="/api/v1/clusters/{cluster}", tags=["native"])
 _AS_NODE_TYPE = BeforeValidator(lambda word: str(match_keyword(word, InstanceType)))
 
 
-class MigrateBody(BaseModel):
+class MigrateBody(Body):
     """A zone change."""
 
-    model_config = ConfigDict(extra="forbid")
     source: str = Field(min_length=1, max_length=1024, description="Current zone of the nodes")
     target: str = Field(
         min_length=1,
@@ -45,10 +45,9 @@ class MigrateBody(BaseModel):
     policy: PolicyBody = Field(default_factory=PolicyBody, description="Gates, windows, and who does the work")
 
 
-class ReplaceBody(BaseModel):
+class ReplaceBody(Body):
     """The replacement of a node."""
 
-    model_config = ConfigDict(extra="forbid")
     node: str = Field(min_length=1, max_length=128, description="Name or ID of the node")
     migrate_data: bool = Field(
         default=True, description="Whether Shardlift evacuates the node first; false for a dead node"
@@ -61,10 +60,9 @@ class ReplaceBody(BaseModel):
     policy: PolicyBody = Field(default_factory=PolicyBody, description="Gates, windows, and who does the work")
 
 
-class RestartBody(BaseModel):
+class RestartBody(Body):
     """The nodes to restart; without a body, all of them."""
 
-    model_config = ConfigDict(extra="forbid")
     by: Annotated[Literal["role", "node", "az"], BeforeValidator(spelled)] = Field(
         default="role", description="The type of selector in `value`"
     )

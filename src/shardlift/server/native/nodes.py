@@ -1,7 +1,5 @@
 """A task's plan, and its nodes page by page, in the native API."""
 
-# ruff: noqa: FAST003  # the path parameters are those of the dependencies, which ruff does not follow across modules
-
 from __future__ import annotations
 
 from typing import Annotated

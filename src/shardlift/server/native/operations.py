@@ -54,9 +54,7 @@ async def show_operation(
         Annotated[int, Field(ge=0, le=60)], Whole, Query(description="Seconds to wait for it to end")
     ] = 0,
 ) -> OperationDocument:
-    """Only for administrators. An operation is only visible on the server that runs it, except for rebuilds and
-    comparisons.
-    """
+    """Only for administrators. Except for rebuilds and comparisons, only the server that runs it can show it."""
     operations = caller.service.operations
     found = await operations.show(operation_id)
     if wait_s > 0 and found.ended_at is None:

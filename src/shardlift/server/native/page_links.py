@@ -3,22 +3,21 @@
 from __future__ import annotations
 
 from fastapi import APIRouter, Request
-from pydantic import BaseModel, ConfigDict, Field
+from pydantic import BaseModel, Field
 
 from shardlift.access.rights import Level, serves
 from shardlift.access.sessions import OWNER, Person, Role, Sessions, with_key
 from shardlift.server.bodies import native_parsed
 from shardlift.server.docs import body_of
 from shardlift.server.native.access import SignedIn
+from shardlift.server.native.schemas.base import Body
 from shardlift.server.page_address import page_address
 
 router = APIRouter(prefix="/api/v1/page-links", tags=["native"])
 
 
-class PageLinkBody(BaseModel):
+class PageLinkBody(Body):
     """A new link."""
-
-    model_config = ConfigDict(extra="forbid")
 
     person: str = Field(default="", max_length=64, description="Name of the user; the audit log adds the key")
     shared: bool = Field(default=False, description="Whether it is a read-only link that many users can use for a week")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from fastapi import APIRouter, Request, Response
-from pydantic import BaseModel, ConfigDict, Field
+from pydantic import BaseModel, Field
 
 from shardlift.access.keys import Keys
 from shardlift.access.rights import Level, serves
@@ -14,17 +14,15 @@ from shardlift.server.auth.callers import Caller
 from shardlift.server.bodies import native_parsed
 from shardlift.server.docs import body_of
 from shardlift.server.native.access import SignedIn
-from shardlift.server.native.schemas.base import Document
+from shardlift.server.native.schemas.base import Body, Document
 from shardlift.service.home.profile import keep_profile
 from shardlift.service.service import Service
 
 router = APIRouter(prefix="/api/v1", tags=["native"])
 
 
-class ProjectBody(BaseModel):
+class ProjectBody(Body):
     """A new project."""
-
-    model_config = ConfigDict(extra="forbid")
 
     name: str = Field(description="1 to 64 printable characters")
 

@@ -3,25 +3,22 @@
 from __future__ import annotations
 
 from fastapi import APIRouter
-from pydantic import BaseModel, ConfigDict, Field
+from pydantic import Field
 
 from shardlift.access.rights import serves
-from shardlift.server.auth.callers import Located
 from shardlift.server.bodies import native_parsed
 from shardlift.server.docs import body_of
 from shardlift.server.native.access import OfCluster
 from shardlift.server.native.operations import OperationDocument
-from shardlift.server.native.schemas.base import Document, ImageRef
+from shardlift.server.native.schemas.base import Body, Document, ImageRef
 from shardlift.server.native.schemas.checks import FindingDocument
 from shardlift.service.tasks.reindexing import IndexRebuilder
 
 router = APIRouter(prefix="/api/v1/clusters/{cluster}/reindex", tags=["native"])
 
 
-class ReindexBody(BaseModel):
+class ReindexBody(Body):
     """The image to rebuild indices for."""
-
-    model_config = ConfigDict(extra="forbid")
 
     image: ImageRef = Field(description="Image that must be able to open all indices")
 
@@ -47,7 +44,7 @@ class ReindexPlanDocument(Document):
 @serves(IndexRebuilder.begin)
 async def check_reindex(found: OfCluster) -> ReindexPlanDocument:
     """Only for administrators. Makes no changes."""
-    image = found.service.backend.target(found.cluster, _image(found))
+    image = found.service.backend.target(found.cluster, native_parsed(ReindexBody, found.body).image)
     return ReindexPlanDocument.model_validate(await found.service.rebuilder.plan(found.cluster, image))
 
 
@@ -55,9 +52,5 @@ async def check_reindex(found: OfCluster) -> ReindexPlanDocument:
 @serves(IndexRebuilder.begin)
 async def begin_reindex(found: OfCluster) -> OperationDocument:
     """Only for administrators. Deletes each old index once the new one has all its documents."""
-    image = found.service.backend.target(found.cluster, _image(found))
+    image = found.service.backend.target(found.cluster, native_parsed(ReindexBody, found.body).image)
     return OperationDocument.model_validate(await found.service.rebuilder.begin(found.cluster, image))
-
-
-def _image(found: Located) -> str:
-    return native_parsed(ReindexBody, found.body).image

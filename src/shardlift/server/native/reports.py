@@ -1,7 +1,5 @@
 """The report on a task in the native API."""
 
-# ruff: noqa: FAST003  # the path parameters are those of the dependencies, which ruff does not follow across modules
-
 from __future__ import annotations
 
 from fastapi import APIRouter

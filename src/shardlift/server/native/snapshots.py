@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any, Literal
+from typing import Annotated, Literal
 
 from fastapi import APIRouter, Path
-from pydantic import AliasPath, BaseModel, ConfigDict, Field
+from pydantic import BaseModel, ConfigDict, Field
 
 from shardlift.access.rights import Right, serves
 from shardlift.model.restore import RestoreOptions
@@ -14,7 +14,7 @@ from shardlift.server.bodies import native_parsed
 from shardlift.server.css.schemas import CreateSnapshotBody, Truth
 from shardlift.server.docs import body_of
 from shardlift.server.native.access import OfCluster
-from shardlift.server.native.schemas.base import Document, Moment
+from shardlift.server.native.schemas.base import Body, Document, Moment, read_from
 from shardlift.server.native.schemas.clusters import SnapshotDocument
 from shardlift.work.restores import Restores, renaming_of
 from shardlift.work.snapshots import Snapshots
@@ -49,10 +49,8 @@ class RotationPage(BaseModel):
     rotated: list[RotationDocument] = Field(description="Empty if no repository needed rotation")
 
 
-class RestoreBody(BaseModel):
+class RestoreBody(Body):
     """What to restore, where, and under which names."""
-
-    model_config = ConfigDict(extra="forbid")
 
     into: str = Field(default="", description="Name or ID of another cluster of the project that has the repository")
     indices: str = Field(default="", description="Names and patterns, separated by commas, such as `*,-logs-*`")
@@ -87,35 +85,28 @@ class SuspensionDocument(Document):
     resume: str = Field(description="The request that resumes the policy, which then deletes the index")
 
 
-def _reported(name: str, description: str, part: str = "report") -> Any:
-    return Field(validation_alias=AliasPath(part, name), description=description)
-
-
 class BegunDocument(Document):
     """A restore that the engine has accepted."""
 
     snapshot: str = Field(description="Name of the snapshot")
-    cluster_id: str = Field(validation_alias=AliasPath("target", "id"), description="The cluster that restores it")
-    cluster: str = Field(validation_alias=AliasPath("target", "name"), description="Name")
-    indices: dict[str, str] = Field(
-        validation_alias=AliasPath("plan", "indices"), description="The new name of each index, by its old one"
-    )
+    cluster_id: str = read_from("target.id", "The cluster that restores it")
+    cluster: str = read_from("target.name", "Name")
+    indices: dict[str, str] = read_from("plan.indices", "The new name of each index, by its old one")
     aliases: bool = Field(validation_alias="has_aliases", description="Whether they get their aliases")
-    total_bytes: int | None = Field(
-        validation_alias=AliasPath("plan", "bytes"), description="Size of their primaries; null if unknown"
-    )
-    left_out: list[str] = Field(
-        validation_alias=AliasPath("plan", "left_out"), description="System indices that the request matches"
-    )
-    replaced: list[str] = _reported("replaced", "Existing indices that it overwrites", "plan")
-    global_state: bool = _reported("global_state", "Whether it replaced the global state", "plan")
-    feature_states: list[str] = _reported("feature_states", "Feature states that it replaces", "plan")
+    total_bytes: int | None = read_from("plan.bytes", "Size of their primaries; null if unknown")
+    left_out: list[str] = read_from("plan.left_out", "System indices that the request matches")
+    replaced: list[str] = read_from("plan.replaced", "Existing indices that it overwrites")
+    global_state: bool = read_from("plan.global_state", "Whether it replaced the global state")
+    feature_states: list[str] = read_from("plan.feature_states", "Feature states that it replaces")
     safety_snapshot: str | None = Field(description="The snapshot of what it replaces; null if there is none")
-    created: list[ObjectDocument] = _reported("created", "Objects that were missing in the target, and were created")
-    missing: list[MissingDocument] = _reported("missing", "What the application may still be missing")
-    not_needed: list[ObjectDocument] = _reported("not_needed", "Saved objects that these indices do not need")
-    suspended: list[SuspensionDocument] = _reported("suspended", "Lifecycle policies that it suspended")
-    warnings: list[str] = _reported("warnings", "What it skipped or could not check")
+    created: list[ObjectDocument] = read_from(
+        "report.created", "Objects that were missing in the target, and were created"
+    )
+    missing: list[MissingDocument] = read_from("report.missing", "What the application may still be missing")
+    not_needed: list[ObjectDocument] = read_from("report.not_needed", "Saved objects that these indices do not need")
+    suspended: list[SuspensionDocument] = read_from("report.suspended", "Lifecycle policies that it suspended")
+    warnings: list[str] = read_from("report.warnings", "What it skipped or could not check")
+    commands: list[str] = read_from("report.commands", "The commands and requests in its remedies and warnings")
 
 
 class RestoredIndex(Document):
@@ -200,13 +191,9 @@ async def restore_snapshot(
     """
     body = native_parsed(RestoreBody, found.body)
     options = RestoreOptions(body.replace, body.global_state, tuple(listed(body.feature_states)), body.confirm)
+    renaming = renaming_of(body.rename)
     begun = await found.service.restores.begin(
-        found.cluster,
-        snapshot,
-        into=body.into,
-        indices=body.indices,
-        renaming=renaming_of(body.rename),
-        options=options,
+        found.cluster, snapshot, into=body.into, indices=body.indices, renaming=renaming, options=options
     )
     return BegunDocument.model_validate(begun)
 

@@ -1,7 +1,5 @@
 """How all clusters, one cluster or one task stand: what `shardlift status` shows."""
 
-# ruff: noqa: FAST003  # the path parameters are those of the dependencies, which ruff does not follow across modules
-
 from __future__ import annotations
 
 from typing import Annotated

@@ -65,12 +65,10 @@ def refused_as_checked(found: Located, request: UpgradeRequest | Move) -> Iterat
     except RefusedError as error:
         if error.findings:
             cluster = found.cluster
-            wish = (
-                of_check.upgrade_wish(
-                    found.service.backend.target(cluster, request.image), downtime=request.policy.downtime
-                )
-                if isinstance(request, UpgradeRequest)
-                else of_check.move_wish(cluster, request)
-            )
+            if isinstance(request, UpgradeRequest):
+                goal = found.service.backend.target(cluster, request.image)
+                wish = of_check.upgrade_wish(goal, downtime=request.policy.downtime)
+            else:
+                wish = of_check.move_wish(cluster, request)
             error.message = str(of_check.verdict(cluster, wish, error.findings, ()).sentence)
         raise

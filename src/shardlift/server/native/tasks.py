@@ -1,7 +1,5 @@
 """Clusters and tasks in the native API: node states, checks, upgrades, progress and long polls."""
 
-# ruff: noqa: FAST003  # the path parameters are those of the dependencies, which ruff does not follow across modules
-
 from __future__ import annotations
 
 from typing import Annotated
@@ -113,17 +111,14 @@ async def _with_states(service: Service, cluster: Cluster) -> ClusterDocument:
 @router.get("/clusters/{cluster}/activities", summary="Host activity for a pending request")
 @serves(Right.READ)
 async def list_activities(found: OfCluster) -> ActivityList:
-    """A check or an upgrade over SSH can take minutes. Only the server that is handling the request has this
-    information.
-    """
+    """A check or an upgrade over SSH can take minutes. Only the server that handles it has this information."""
     return ActivityList.model_validate({"activities": found.service.activities.of(found.cluster.id)})
 
 
 @router.get("/clusters/{cluster}/targets", summary="Images that the cluster can be upgraded to")
 @serves(Right.READ)
 async def list_targets(
-    found: OfCluster,
-    upgrade_type: Annotated[UpgradeType, Query(description="Upgrade type")],
+    found: OfCluster, upgrade_type: Annotated[UpgradeType, Query(description="Upgrade type")]
 ) -> ImagePage:
     """The most recommended first."""
     images = await found.service.targets(found.cluster.id, UPGRADE_TYPES[upgrade_type], found.scope)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from fastapi import APIRouter
-from pydantic import BaseModel, ConfigDict, Field
+from pydantic import Field
 
 from shardlift.access.rights import serves
 from shardlift.errors import UsageError
@@ -11,7 +11,7 @@ from shardlift.server.bodies import native_parsed
 from shardlift.server.css.schemas import Truth
 from shardlift.server.docs import body_of
 from shardlift.server.native.access import OfTask, SignedIn
-from shardlift.server.native.schemas.base import Document, Text
+from shardlift.server.native.schemas.base import Body, Document, Text
 from shardlift.server.native.schemas.clusters import KeptDocument
 from shardlift.server.native.schemas.tasks import TaskDocument
 from shardlift.service.tasks.way_back import WayBack
@@ -20,14 +20,12 @@ from shardlift.summary.kept_files import losses
 router = APIRouter(prefix="/api/v1/tasks/{task_id}", tags=["native"])
 
 
-class RollbackBody(BaseModel):
+class RollbackBody(Body):
     """The confirmation of a rollback."""
 
-    model_config = ConfigDict(extra="forbid")
     confirm: str = Field(default="", max_length=128, description="Name of the cluster, as confirmation")
     rehearse: Truth | None = Field(
-        default=None,
-        description="First start the old version in a sandbox, which can take minutes; false skips it",
+        default=None, description="First start the old version in a sandbox, which can take minutes; false skips it"
     )
 
 
@@ -52,16 +50,10 @@ class FinalizeAnswer(KeptAnswer):
 @router.post("/rollback/checks", summary="What a rollback would lose")
 @serves(WayBack.rollback)
 async def check_rollback(caller: SignedIn, task: OfTask) -> RollbackCheck:
-    """Only for administrators. Contacts neither the cluster nor its hosts. If no rollback is possible, the error
-    explains why.
-    """
+    """Only for administrators. Contacts neither cluster nor hosts. An error explains why no rollback is possible."""
     kept, cluster = await caller.service.way_back.kept_of(task), await caller.service.cluster(task.cluster_id)
-    return RollbackCheck(
-        cluster_id=cluster.id,
-        cluster_name=cluster.name,
-        kept=KeptDocument.model_validate(kept),
-        losses=list(losses(kept, caller.clock.now())),
-    )
+    lost = list(losses(kept, caller.clock.now()))
+    return RollbackCheck(cluster_id=cluster.id, cluster_name=cluster.name, kept=kept, losses=lost)
 
 
 @router.post(
@@ -91,5 +83,4 @@ async def rollback(caller: SignedIn, task: OfTask) -> TaskDocument:
 async def finalize(caller: SignedIn, task: OfTask) -> FinalizeAnswer:
     """After this, no rollback is possible, and the cluster can be upgraded again."""
     done, cluster = await caller.service.way_back.finalize(task), await caller.service.cluster(task.cluster_id)
-    kept = KeptDocument.model_validate(done.kept)
-    return FinalizeAnswer(cluster_id=cluster.id, cluster_name=cluster.name, kept=kept, left=list(done.left))
+    return FinalizeAnswer(cluster_id=cluster.id, cluster_name=cluster.name, kept=done.kept, left=list(done.left))

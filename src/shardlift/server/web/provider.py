@@ -120,11 +120,7 @@ async def _provider(request: Request) -> StarletteOAuth2App:
             client_id=settings.oidc_client_id,
             client_secret=secret,
             server_metadata_url=f"{settings.oidc_issuer.rstrip('/')}/.well-known/openid-configuration",
-            client_kwargs={
-                "scope": _SCOPES,
-                "code_challenge_method": "S256",
-                "verify": client_context(settings),
-            },
+            client_kwargs={"scope": _SCOPES, "code_challenge_method": "S256", "verify": client_context(settings)},
         )
     try:
         await known.provider.load_server_metadata()

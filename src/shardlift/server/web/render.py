@@ -21,7 +21,7 @@ from shardlift.summary import wording
 from shardlift.summary.data import State
 from shardlift.summary.phase import Phase
 from shardlift.text.printed import printable
-from shardlift.text.remedy import split_at_commands
+from shardlift.text.remedy import get_commands, split_at_commands
 
 ASSETS = {"page.css": "text/css", "page.js": "text/javascript"}
 # All people with the same rights share a rendering, so its forms have no token. `page` and our script put it in.
@@ -66,7 +66,7 @@ def environment() -> Environment:
     )
     made.filters |= {name: getattr(wording, name) for name in ("sentence", "size", "part_of", "span", "when")}
     made.filters |= {"printable": printable, "rich": rich, "button": button_of, "with_cause": with_cause}
-    made.filters["split_at_commands"] = split_at_commands
+    made.filters |= {"split_at_commands": split_at_commands, "commands": get_commands}
     made.globals |= {"count": wording.count, "release": wording.release, "nouns": wording.NOUNS, "nodes": nodes}
     made.globals |= {"some": wording.some, "version": __version__, "Phase": Phase}
     return made

@@ -23,6 +23,7 @@ from shardlift.summary.interruptions import interruptions_of, parts_by_node
 from shardlift.summary.of_comparison import places, standing_of
 from shardlift.summary.phase import Phase
 from shardlift.summary.standing import Standing
+from shardlift.work.checking.earlier_tasks import usual_node_s
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,7 +43,7 @@ async def account(
     interruptions = await interruptions_of(service, task)
     guess_s: tuple[float, ...] = ()
     if standing.phase is Phase.WINDOW and task.begun_at is None:
-        node_s = await standings.usual_restart_s(service, standing.cluster)
+        node_s = await usual_node_s(service.store, standing.cluster)
         guess_s = batches_s(task.plan, node_s) if node_s is not None or kind_of(standing.cluster.driver).real else ()
     return {
         "standing": standing,

@@ -110,7 +110,7 @@ def local(path: str) -> str:
 
 
 def done(visit: Visitor, there: str) -> Response:
-    """Summary to this page, which shows what the person has just changed."""
+    """Redirect to this page, which shows what the person has just changed."""
     visit.request.app.state.renderings.changed()
     return RedirectResponse(there, 303)
 

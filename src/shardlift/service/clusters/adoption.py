@@ -28,8 +28,9 @@ from shardlift.store.journal import Journal
 from shardlift.store.leases import Held, Lease, despite_late_renewals
 from shardlift.store.store import Store, require_idle
 from shardlift.system.clock import Clock
-from shardlift.text.printed import command, named
+from shardlift.text.printed import named
 from shardlift.text.readable import some
+from shardlift.text.remedy import advise
 
 if TYPE_CHECKING:  # slow to import
     from shardlift.hosts.agent.systemd import EngineFound
@@ -123,11 +124,7 @@ class Adoption:
             known = replace(known, spare_hosts=self._still_spare(before, cluster))
         async with self._store.database.read() as connection:
             self._encryption.prepare(await connection.run_sync(key_ids))
-        cluster = replace(
-            cluster,
-            access=seal_access(self._encryption, cluster, known),
-            driver=driver,
-        )
+        cluster = replace(cluster, access=seal_access(self._encryption, cluster, known), driver=driver)
         if other is not None:
             await require_idle(self._store.database, other)  # at once: the lease of a task would keep us waiting
             await despite_late_renewals(lambda: self._supplant(other, cluster))
@@ -198,8 +195,7 @@ class Adoption:
             return (
                 ""
                 if same
-                else f"the registered cluster has the cluster_uuid {named(known_uuid)}, and this one has "
-                f"{named(cluster_uuid)}"
+                else f"the registered cluster_uuid is {named(known_uuid)}, but this one is {named(cluster_uuid)}"
             )
         nodes = {(node.name, (node.address, node.http_port)) for node in known.nodes}
         shared = any((name, _address(url)) in nodes for name, url in urls.items())
@@ -207,9 +203,7 @@ class Adoption:
 
     async def _supplant(self, other: Cluster, cluster: Cluster) -> None:
         async with self._held(other.id) as lease:
-            await self._require_restored(
-                other, lease, f"run `{command('shardlift cluster forget {} --force', other.name)}`"
-            )
+            await self._require_restored(other, lease, advise("run `shardlift cluster forget {} --force`", other.name))
             lease.over = True  # it goes with the cluster's row
             await self._store.add_cluster(cluster, instead_of=other)
 
@@ -336,8 +330,9 @@ class Adoption:
             raise RefusedError(
                 f"the hosts of {cluster.name} have rollback data for {cluster.kept.release}, which only Shardlift "
                 "can delete",
-                remedy=f"run `{command('shardlift task finalize {}', cluster.name)}`; if the hosts no longer exist, "
-                f"{by_force}",
+                remedy=advise(
+                    "run `shardlift task finalize {}`; if the hosts no longer exist, {}", cluster.name, by_force
+                ),
             )
         if changes := await Journal(self._store.database, lease).open_changes():
             keys = ", ".join(sorted({change.key or "files on its hosts" for change in changes}))
@@ -368,8 +363,7 @@ class Adoption:
                     field="ssh",
                     value=name,
                     remedy="for a Compose service, use --compose DIRECTORY instead of the URL; otherwise omit "
-                    f"{'--here' if login.machine else '--ssh'}, and upgrade it with --by-hand or "
-                    "--host-command",
+                    f"{'--here' if login.machine else '--ssh'}, and upgrade it with --by-hand or --host-command",
                 )
         return found
 

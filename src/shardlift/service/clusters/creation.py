@@ -25,7 +25,7 @@ from shardlift.store.leases import Lease, Leases, despite_late_renewals
 from shardlift.store.store import Store, begin_removal, require_available, require_idle, set_created
 from shardlift.store.turns import SPARE
 from shardlift.system.clock import Clock
-from shardlift.text.printed import command
+from shardlift.text.remedy import advise
 
 _log = structlog.get_logger(__name__)
 
@@ -71,9 +71,7 @@ def validate(request: CreateCluster) -> None:
             "Shardlift cannot create this kind of cluster", field="driver", value=request.driver, remedy=remedy
         )
     if total < 1 or total > most or any(group.count < 1 for group in request.groups):
-        raise UsageError(
-            f"a cluster must have 1 to {most} nodes", field="nodes", value=total, remedy="change the number"
-        )
+        raise UsageError(f"a cluster needs 1 to {most} nodes", field="nodes", value=total, remedy="change the number")
     kinds = {group.instance_type for group in request.groups}
     if not kinds & {InstanceType.ESS, InstanceType.MASTER}:
         raise UsageError(
@@ -180,7 +178,7 @@ class ClusterMaker:
                 await driver.delete(node)
             except ShardliftError as error:
                 left = True
-                remedy = f"run `{command('shardlift cluster delete {}', cluster.name)}`"
+                remedy = advise("run `shardlift cluster delete {}`", cluster.name)
                 _log.warning("node_not_removed", node=node.name, error=error.message, remedy=remedy)
         if not left:
             lease.over = True  # it goes with the cluster's row
@@ -204,8 +202,9 @@ class ClusterMaker:
                 f"an earlier `cluster create` for {known.name} did not finish, and used different options",
                 field="name",
                 value=known.name,
-                remedy="repeat it with the same options, or first run "
-                f"`{command('shardlift cluster delete {}', known.name)}`",
+                remedy=advise(
+                    "repeat it with the same options, or first run `shardlift cluster delete {}`", known.name
+                ),
             )
         return known
 

@@ -31,9 +31,7 @@ class DiscoveredCluster:
 def with_hosts(access: Access, login: SshLogin | None, *, here: bool, project: ComposeProject | None) -> Access:
     """Return the access with the way to its hosts: SSH, this machine, or neither. Raises UsageError."""
     if not access.urls and project is None:
-        raise UsageError(
-            "the URL is missing", field="urls", remedy="specify a URL, or the directory of a Compose project"
-        )
+        raise UsageError("the URL is missing", field="urls", remedy="specify a URL or a Compose project directory")
     if project is not None and not project.directory.isprintable():
         raise UsageError("the directory name contains control characters", field="compose", remedy="rename it")
     if project is not None and project.host and not _HOST.fullmatch(project.host):

@@ -32,8 +32,8 @@ from shardlift.service.operations import build_job
 from shardlift.store.jobs import JobStore, occupied
 from shardlift.store.store import Store, require_free, require_idle
 from shardlift.system.clock import Clock
-from shardlift.text.printed import command
 from shardlift.text.readable import release_name, size, some
+from shardlift.text.remedy import advise
 from shardlift.work.comparison.private import Private, Values
 
 LISTEN_MAX_S = 4 * 3600
@@ -128,9 +128,7 @@ class Comparisons:
             members = {node: seen.members[node.name] for node in nodes if node.name in seen.members}
             if not members:
                 names = some([node.name for node in nodes])
-                raise RefusedError(
-                    f"{names} is not currently in the cluster", remedy="choose a different host with --on"
-                )
+                raise RefusedError(f"{names} is not currently in the cluster", remedy="choose another host with --on")
             oldest = min(members.values(), key=lambda one: one.release)
             _require_comparable(cluster, oldest, image)
             assert engine.samples is not None, "a cluster with SSH is real"
@@ -179,8 +177,10 @@ class Comparisons:
         newest = await self.latest(cluster, 1) if ref == "last" else ()
         job = newest[0] if newest else await JobStore(self._store.database).get(spelled(ref))
         if job is None or job.cluster_id != cluster.id or job.comparison is None:
-            start = command("shardlift compare {} --to VERSION", cluster.name)
-            raise NotFoundError(f"cluster {cluster.name} has no such comparison", remedy=f"run `{start}` to start one")
+            raise NotFoundError(
+                f"cluster {cluster.name} has no such comparison",
+                remedy=advise("run `shardlift compare {} --to VERSION` to start one", cluster.name),
+            )
         return job
 
     @needs(Right.COMPARE)
@@ -226,10 +226,13 @@ def _require_comparable(cluster: Cluster, node: NodeSeen, image: Image) -> None:
         )
     why = None if node.version == image.version else hop_allowed(node.engine, node.version, image.engine, image.version)
     if node.engine is not image.engine or why:
-        check = command("shardlift check {} --to {}", cluster.name, image.reference)
         raise RefusedError(
             f"{there} cannot start with the data of {here}: {why or 'it is a different package'}",
-            remedy=f"compare one hop of one engine at a time; `{check}` shows the hops",
+            remedy=advise(
+                "compare one hop of one engine at a time; `shardlift check {} --to {}` shows the hops",
+                cluster.name,
+                image.reference,
+            ),
         )
 
 
@@ -254,9 +257,12 @@ async def _require_data(cluster: Cluster, seen: Observation, samples: Samples, p
                 await anext(pages, None)
         except EngineError as error:
             if error.status == HTTPStatus.FORBIDDEN:
-                role = command("shardlift cluster role {} --compare", cluster.engine)
                 raise RefusedError(
                     f"no snapshot contains the indices of {cluster.name}, and the account cannot read a sample of "
                     f"{meant[0]}",
-                    remedy=f"take a snapshot, or grant the account the additional role that `{role}` prints",
+                    remedy=advise(
+                        "take a snapshot, or grant the account the additional role that "
+                        "`shardlift cluster role {} --compare` prints",
+                        cluster.engine,
+                    ),
                 ) from None

@@ -17,8 +17,8 @@ from shardlift.model.requests import PolicyChange
 from shardlift.service.tasks.policies import changed_policy
 from shardlift.store.store import Store, set_policy
 from shardlift.system.clock import Clock
-from shardlift.text.printed import command
 from shardlift.text.readable import counted
+from shardlift.text.remedy import advise
 
 _ANEW = "start a new upgrade for the remaining nodes"
 _NO_RETRY = {TaskStatus.RUNNING: "wait for it to finish", TaskStatus.SUCCESS: "no action is needed"}
@@ -148,7 +148,7 @@ def in_progress(task: Task, what: str) -> None:
     if task.status is TaskStatus.RUNNING:
         remedy = "wait for it to stop at the next safe point"
     elif task.status is TaskStatus.FAILED and not task.aborting:
-        remedy = f"run `{command('shardlift task retry {}', task.id)}` to continue from the failed sub-step"
+        remedy = advise("run `shardlift task retry {}` to continue from the failed sub-step", task.id)
     else:
         remedy = "start a new upgrade for any remaining nodes"
     state = "being aborted" if task.aborting and task.status is TaskStatus.RUNNING else str(task.status)

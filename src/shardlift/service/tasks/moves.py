@@ -31,8 +31,8 @@ from shardlift.model.values.names import did_you_mean
 from shardlift.planning.downtime_request import require_fitting
 from shardlift.planning.plan.zone_changes import spread
 from shardlift.service.tasks.chosen_nodes import named_nodes, nodes_in, one_node
-from shardlift.text.printed import command
 from shardlift.text.readable import some
+from shardlift.text.remedy import advise
 
 ALL = "all"
 ACTIONS = {MigrateRequest: "az_migrate", ReplaceRequest: "replace", RestartRequest: "restart"}  # in the audit log
@@ -151,7 +151,7 @@ def _dealt(cluster: Cluster, to_zones: Mapping[str, str], spare_hosts: Mapping[s
                 f"{needed} nodes of {cluster.name} would move to {zone}, which has {there} spare hosts",
                 field="cluster",
                 value=zone,
-                remedy=f"register more: `{command('shardlift host add {} HOST --zone {}', cluster.name, zone)}`",
+                remedy=advise("register more: `shardlift host add {} HOST --zone {}`", cluster.name, zone),
             )
         free.remove(host)
         hosts[name] = host
@@ -211,7 +211,7 @@ def one_image(cluster: Cluster, chosen: Iterable[str]) -> str:
     if len(images) > 1:
         raise RefusedError(
             f"the nodes of cluster {cluster.name} run {len(images)} different images",
-            remedy=f"finish the earlier upgrade first; see `{command('shardlift status {}', cluster.name)}`",
+            remedy=advise("finish the earlier upgrade first; see `shardlift status {}`", cluster.name),
         )
     return images[0]
 

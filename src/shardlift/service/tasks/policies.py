@@ -22,9 +22,7 @@ def policy_of(canary: bool, gates: Mapping[str, object], windows: Sequence[str])
     read = tuple(window for text in windows[: _WINDOWS_MAX + 1] for window in _windows(text))
     if len(read) > _WINDOWS_MAX:
         count = max(len(read), len(windows))
-        raise UsageError(
-            f"specify at most {_WINDOWS_MAX} windows", field="window", value=count, remedy="merge some of them"
-        )
+        raise UsageError(f"specify at most {_WINDOWS_MAX} windows", field="window", value=count, remedy="merge some")
     return Policy(canary=canary, gates=_gates(gates) if gates else None, windows=read)
 
 

@@ -13,8 +13,9 @@ from shardlift.planning.rejection import GO_ON
 from shardlift.service.tasks.control import in_progress
 from shardlift.store.rejection import request_rejection
 from shardlift.store.store import Store
-from shardlift.text.printed import command, named
+from shardlift.text.printed import named
 from shardlift.text.readable import some
+from shardlift.text.remedy import advise
 
 
 @dataclass(frozen=True)
@@ -44,9 +45,7 @@ class Rejection:
             now = await self._store.task(task.id)
             if not _is_rejected(now):
                 _waiting_canary(now)
-                raise _refused(
-                    canary, "its task has changed since the request", "check the task status, then try again"
-                )
+                raise _refused(canary, "its task changed after the request", "check the task status, then try again")
 
     def _old_image(self, cluster: Cluster, task: Task, canary: NodePlan) -> Image:
         """Return what the canary ran before. The database has it until the task has finished the node."""
@@ -84,8 +83,7 @@ def _waiting_canary(task: Task) -> NodePlan:
         lacks = "canary to reject" if canary is None else "old version to revert to, because it is not an upgrade"
         raise RefusedError(
             f"task {task.id} has no {lacks}",
-            remedy=f"run `{command('shardlift task abort {}', task.id)}` to end the task and leave its nodes as they "
-            "are",
+            remedy=advise("run `shardlift task abort {}` to end the task and leave its nodes as they are", task.id),
         )
     if task.approved:
         raise _refused(
@@ -94,8 +92,11 @@ def _waiting_canary(task: Task) -> NodePlan:
     in_progress(task, "rejected")
     rejoins = task.steps_of(canary.name)[SubStep.CLUSTER_REJOIN].status is StepStatus.RUNNING
     if not rejoins or task.waits is None or task.waits.kind not in {WaitKind.APPROVAL, WaitKind.PAUSE}:
-        watch = command("shardlift task watch {}", task.id)
-        raise _refused(canary, "it is not waiting for approval yet", f"run `{watch}` to see when it is")
+        raise _refused(
+            canary,
+            "it is not waiting for approval yet",
+            advise("run `shardlift task watch {}` to see when it is", task.id),
+        )
     return canary
 
 

@@ -8,8 +8,8 @@ from shardlift.errors import DriverError, RefusedError
 from shardlift.hosts.at_once import on_each
 from shardlift.hosts.protocol import Keeper
 from shardlift.model import Cluster, Kept, Node, Rehearsal
-from shardlift.text.printed import command
 from shardlift.text.readable import some
+from shardlift.text.remedy import advise
 
 _CAUSES_MAX = 3
 
@@ -37,10 +37,13 @@ async def rehearse_rollback(keeper: Keeper, cluster: Cluster, kept: Kept, timeou
         return ()
     results = await on_each(cluster.nodes, rehearse)
     if failed := {name: result.cause for name, result in results if result.starts is False}:
-        skip = command("shardlift task rollback {} --no-rehearse", cluster.name)
         raise RefusedError(
             f"cluster {cluster.name} cannot be rolled back: {kept.release} failed its rehearsal on {_describe(failed)}",
-            remedy=f"no node was stopped; fix the cause and try again, or skip the rehearsal with `{skip}`",
+            remedy=advise(
+                "no node was stopped; fix the cause and try again, or skip the rehearsal with "
+                "`shardlift task rollback {} --no-rehearse`",
+                cluster.name,
+            ),
         )
     unknown = {name: result.cause for name, result in results if result.starts is None}
     return (f"Shardlift could not verify that {kept.release} starts on {_describe(unknown)}.",) if unknown else ()

@@ -10,16 +10,7 @@ from shardlift.access.audit import ACCEPTED, Audit, current_act, note
 from shardlift.access.rights import Right, guarded, needs, require
 from shardlift.errors import NotFoundError, RefusedError, UsageError
 from shardlift.execution.backend import Backend
-from shardlift.model import (
-    Cluster,
-    Finding,
-    Image,
-    PlannedHop,
-    Task,
-    TaskStatus,
-    UpgradePath,
-    UpgradePathStatus,
-)
+from shardlift.model import Cluster, Finding, Image, PlannedHop, Task, TaskStatus, UpgradePath, UpgradePathStatus
 from shardlift.model.job import Job, JobKind
 from shardlift.model.requests import UpgradeRequest, upgrade_intent
 from shardlift.planning.downtime_request import require_fitting

@@ -13,7 +13,7 @@ from shardlift.model import Cluster, EngineKind, Image, Policy, Strategy, Versio
 from shardlift.planning.paths.upgrade_path import next_release
 from shardlift.planning.paths.versions import hop_allowed
 from shardlift.releases.plain import plain_release
-from shardlift.text.printed import command
+from shardlift.text.remedy import advise
 
 
 class UnreachedError(UsageError):
@@ -64,9 +64,12 @@ def require_type(cluster: Cluster, image: Image, upgrade_type: str, images: Sequ
             f"the image {image.display_name} is not newer than the one that cluster {cluster.name} runs",
             field="target_image_id",
             value=image.id,
-            remedy="choose an image from the list for same, or run "
-            f"`{command('shardlift upgrade {} --to {}', cluster.name, image.display_name)}`, which accepts "
-            "older images of the same version",
+            remedy=advise(
+                "choose an image from the list for same, or run `shardlift upgrade {} --to {}`, which accepts older "
+                "images of the same version",
+                cluster.name,
+                image.display_name,
+            ),
         )
 
 
@@ -90,8 +93,11 @@ def require_hands(cluster: Cluster, hosts: Hosts, policy: Policy, strategy: Stra
             f"Shardlift has no access to the hosts of {cluster.name}",
             field="cluster",
             value=cluster.name,
-            remedy="add --by-hand to run the commands yourself, or --host-command to use your own script; or give "
-            f"Shardlift access with `{command('shardlift cluster adopt {} URL --ssh USER@', cluster.name)}`",
+            remedy=advise(
+                "add --by-hand to run the commands yourself, or --host-command to use your own script; or give "
+                "Shardlift access with `shardlift cluster adopt {} URL --ssh USER@`",
+                cluster.name,
+            ),
         )
     if not isinstance(hosts, Provisioner) and strategy is Strategy.SURGE:
         raise UsageError(

@@ -22,8 +22,8 @@ from shardlift.store.leases import Held, despite_late_renewals
 from shardlift.store.store import Store, require_free
 from shardlift.store.way_back import WayBackJournal, add_way_back
 from shardlift.system.clock import Clock
-from shardlift.text.printed import command
 from shardlift.text.readable import some
+from shardlift.text.remedy import advise
 
 _LOOKED_AT_MAX = 100
 _CHECKS_TIMEOUT_S = 1500.0  # the CLI waits 1,800 s for the response
@@ -101,11 +101,14 @@ class WayBack:
         cluster, kept = await self._found(task)
         await self._require_may_finalize(cluster, kept)
         if problem := await self._needs_files(cluster):
-            rollback = command("shardlift task rollback {}", cluster.name)
             raise RefusedError(
                 f"cluster {cluster.name} may still need its rollback data: {problem}",
-                remedy=f"repair the cluster, then try again; or roll back to {kept.release} with `{rollback}`; if a "
-                "host is permanently lost, see `shardlift docs recovery`",
+                remedy=advise(
+                    "repair the cluster, then try again; or roll back to {} with `shardlift task rollback {}`; if a "
+                    "host is permanently lost, see `shardlift docs recovery`",
+                    kept.release,
+                    cluster.name,
+                ),
             )
 
         async def attempt() -> tuple[str, ...]:

@@ -14,7 +14,7 @@ from shardlift.model.requests import Intent
 from shardlift.planning.allocation.limits import zone_attribute
 from shardlift.planning.rules.rule_input import RuleInput
 from shardlift.planning.rules.zones import forced_zones
-from shardlift.text.printed import command
+from shardlift.text.remedy import advise
 
 
 async def surveyed(hosts: Hosts, cluster: Cluster, seen: Observation, intent: Intent) -> Mapping[str, NewHost]:
@@ -29,7 +29,7 @@ async def surveyed(hosts: Hosts, cluster: Cluster, seen: Observation, intent: In
         if host.model and name in seen.members:
             return DriverError(
                 f"{name} is in the cluster, but Shardlift cannot access its host",
-                remedy=f"run `{command('shardlift cluster inspect {}', cluster.name)}` to see why",
+                remedy=advise("run `shardlift cluster inspect {}` to see why", cluster.name),
             )
         return replace(host, zone_attribute=zone_attribute(seen.settings, seen.nodes, cluster.nodes))
 

@@ -16,7 +16,7 @@ from shardlift.engine.protocol import Samples
 from shardlift.errors import EngineError
 from shardlift.model import BackupSeen
 from shardlift.model.comparison import Copied, Described, Request
-from shardlift.text.printed import command
+from shardlift.text.remedy import advise
 from shardlift.work.comparison.bench import WORK_S, Bench, fine, path, refusal
 
 _FILLING_S = 1800.0  # after that, no further index begins
@@ -118,8 +118,10 @@ class Filling:
                         break
         except EngineError as error:
             if error.status == HTTPStatus.FORBIDDEN:
-                role = command("shardlift cluster role {} --compare", self.engine)
-                return f"the account cannot read it; `{role}` prints the required role"
+                return advise(
+                    "the account cannot read it; `shardlift cluster role {} --compare` prints the required role",
+                    self.engine,
+                )
             return f"the cluster did not return its documents: {error.message}"
         if refused and refused < documents:
             self.notes.append(f"The sandbox rejected {refused:,} of {documents:,} documents from {index.name}")

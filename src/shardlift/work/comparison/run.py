@@ -34,8 +34,8 @@ from shardlift.model.comparison import (
     Source,
     decides_answers,
 )
-from shardlift.text.printed import command
 from shardlift.text.readable import release_name, some
+from shardlift.text.remedy import advise
 from shardlift.work.comparison.asking import Asking
 from shardlift.work.comparison.bench import Bench, fine, path
 from shardlift.work.comparison.filling import Filling
@@ -135,10 +135,13 @@ class Run:
                 catalogue.names[alias] |= catalogue.names[owner]  # it lacks the aliases of data streams
                 unknown.update([alias] * (definition is None))
         if unknown:
-            role = command("shardlift cluster role {} --compare", self.target.engine)
             self._notes.append(
-                f"Shardlift could not read the alias definitions of {some(sorted(unknown))}, so queries ran without "
-                f"their filters. `{role}` prints the required role"
+                advise(
+                    "Shardlift could not read the alias definitions of {}, so queries ran without their filters. "
+                    "`shardlift cluster role {} --compare` prints the required role",
+                    some(sorted(unknown)),
+                    self.target.engine,
+                )
             )
         return StoredObjects(found)
 
@@ -155,13 +158,10 @@ class Run:
     async def _choose(self, seen: Observation) -> tuple[choice.Catalogue, choice.Choice]:
         room = await self.bench.sandbox.room()
         if room.installed != self.order.source:
-            raise RefusedError(
-                f"{self.order.node} now has {room.installed} installed", remedy="run the comparison again"
-            )
+            raise RefusedError(f"{self.order.node} now has {room.installed} installed", remedy="repeat the comparison")
         if lack := choice.lack_of(room, seen.settings):
             raise RefusedError(
-                f"the host of {self.order.node} no longer has enough resources: {lack}",
-                remedy="run the comparison again",
+                f"the host of {self.order.node} no longer has enough resources: {lack}", remedy="repeat the comparison"
             )
         self._heap_mib, self._free_mib = choice.heap_mib(room), choice.kept_free(room, seen.settings) // choice.MIB
         catalogue = choice.Catalogue()

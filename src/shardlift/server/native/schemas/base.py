@@ -4,13 +4,11 @@ from __future__ import annotations
 
 import re
 from datetime import UTC, date, datetime
-from typing import Annotated, Literal, Self
+from typing import Annotated, Any, Literal, Self
 
-from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, PlainSerializer
+from pydantic import AliasPath, BaseModel, BeforeValidator, ConfigDict, Field, PlainSerializer
 
-from shardlift.model import (
-    Image,
-)
+from shardlift.model import Image
 from shardlift.model.values import WrongValueError, short
 from shardlift.model.values.releases import release
 from shardlift.releases.dates import released
@@ -24,6 +22,17 @@ def iso_time(at: datetime | None) -> str | None:
 
 
 Moment = Annotated[datetime, PlainSerializer(iso_time, return_type=str)]
+
+
+class Body(BaseModel):
+    """A request body. Unknown fields are an error."""
+
+    model_config = ConfigDict(extra="forbid")
+
+
+def read_from(path: str, description: str, **options: Any) -> Any:
+    """Return a field whose value is a nested attribute, such as `check.plan`."""
+    return Field(validation_alias=AliasPath(*path.split(".")), description=description, **options)
 
 
 class Document(BaseModel):

@@ -6,15 +6,11 @@ import operator
 from collections.abc import Sequence
 from typing import Annotated, Any, Literal
 
-from pydantic import AliasPath, BeforeValidator, Field
+from pydantic import BeforeValidator, Field
 
-from shardlift.model import (
-    Finding,
-    NodePlan,
-    Plan,
-)
+from shardlift.model import Finding, NodePlan, Plan
 from shardlift.server.css.schemas import ErrorBody
-from shardlift.server.native.schemas.base import Document, Moment
+from shardlift.server.native.schemas.base import Document, Moment, read_from
 from shardlift.server.native.schemas.requests import UpgradeResponse
 from shardlift.server.native.schemas.summaries import SummaryDocument
 
@@ -200,10 +196,10 @@ class CheckAnswer(Document):
     forecast: ForecastDocument | None = Field(
         description="The dry run of the plan, also when something blocks; null when there is nothing to do"
     )
-    downtime_forecast: ForecastDocument | None = Field(
+    downtime_forecast: ForecastDocument | None = read_from(
+        "with_downtime.forecast",
+        "The dry run of a full-cluster restart, if the cluster is too small for a rolling upgrade",
         default=None,
-        validation_alias=AliasPath("with_downtime", "forecast"),
-        description="The dry run of a full-cluster restart, if the cluster is too small for a rolling upgrade",
     )
     file_changes: list[FileChangeDocument] = Field(
         default=[], description="What the task would change in configuration files; for an upgrade, after a rehearsal"
@@ -231,51 +227,28 @@ def _node_count(plan: Plan | None) -> int | None:
 class HopReportDocument(Document):
     """One hop of a possible upgrade path."""
 
-    source: str = Field(
-        validation_alias=AliasPath("hop", "source"),
-        serialization_alias="from",
-        description="Version before the hop, as engine:version",
+    source: str = read_from("hop.source", "Version before the hop, as engine:version", serialization_alias="from")
+    to: str = read_from("hop.image.reference", "Version after the hop, as engine:version")
+    image_id: str = read_from("hop.image.id", "Target image")
+    strategy: str = read_from("check.strategy", "The strategy for its nodes")
+    nodes: Annotated[int | None, BeforeValidator(_node_count)] = read_from(
+        "check.plan", "How many nodes it upgrades; null if a finding blocks"
     )
-    to: str = Field(
-        validation_alias=AliasPath("hop", "image", "reference"), description="Version after the hop, as engine:version"
-    )
-    image_id: str = Field(validation_alias=AliasPath("hop", "image", "id"), description="Target image")
-    strategy: str = Field(validation_alias=AliasPath("check", "strategy"), description="The strategy for its nodes")
-    nodes: Annotated[int | None, BeforeValidator(_node_count)] = Field(
-        validation_alias=AliasPath("check", "plan"), description="How many nodes it upgrades; null if a finding blocks"
-    )
-    bytes_to_copy: int | None = Field(
-        default=None,
-        validation_alias=AliasPath("check", "forecast", "size_bytes"),
-        description="Shard data to be sent between nodes; null if there is nothing to do",
+    bytes_to_copy: int | None = read_from(
+        "check.forecast.size_bytes", "Shard data to be sent between nodes; null if there is nothing to do", default=None
     )
     download_bytes: int = Field(description="Size of its image; 0 if the server has it")
-    rebuild_first: list[str] = Field(
-        validation_alias=AliasPath("hop", "rebuild"),
-        description="Indices that you must reindex first, because they are too old",
+    rebuild_first: list[str] = read_from("hop.rebuild", "Indices that you must reindex first, because they are too old")
+    findings: list[BareFindingDocument] = read_from("check.findings", "Findings that no earlier hop has")
+    commands: Annotated[list[str], BeforeValidator(_list_commands)] = read_from(
+        "check.findings", "The commands and requests in their remedies"
     )
-    findings: list[BareFindingDocument] = Field(
-        validation_alias=AliasPath("check", "findings"), description="Findings that no earlier hop has"
-    )
-    commands: Annotated[list[str], BeforeValidator(_list_commands)] = Field(
-        validation_alias=AliasPath("check", "findings"), description="The commands and requests in their remedies"
-    )
-    plan: PlanDocument | None = Field(
-        validation_alias=AliasPath("check", "plan"), description="The plan; null if a finding blocks"
-    )
-    forecast: ForecastDocument | None = Field(
-        default=None, validation_alias=AliasPath("check", "forecast"), description="Its dry run"
-    )
-    read_first: str | None = Field(
-        default=None, validation_alias=AliasPath("check", "read_first"), description="As in a check"
-    )
-    rules_held: list[str] = Field(
-        default=[], validation_alias=AliasPath("check", "rules_held"), description="As in a check"
-    )
-    elected_master: str | None = Field(
-        default=None, validation_alias=AliasPath("check", "elected_master"), description="As in a check, today"
-    )
-    downtime: bool = Field(default=False, validation_alias=AliasPath("check", "downtime"), description="As in a check")
+    plan: PlanDocument | None = read_from("check.plan", "The plan; null if a finding blocks")
+    forecast: ForecastDocument | None = read_from("check.forecast", "Its dry run", default=None)
+    read_first: str | None = read_from("check.read_first", "As in a check", default=None)
+    rules_held: list[str] = read_from("check.rules_held", "As in a check", default=[])
+    elected_master: str | None = read_from("check.elected_master", "As in a check, today", default=None)
+    downtime: bool = read_from("check.downtime", "As in a check", default=False)
 
 
 class UpgradePathReportDocument(Document, UpgradeResponse):

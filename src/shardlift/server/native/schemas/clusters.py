@@ -5,14 +5,11 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Literal, Self
 
-from pydantic import AliasPath, BaseModel, Field
+from pydantic import BaseModel, Field
 
-from shardlift.model import (
-    Cluster,
-    Node,
-)
+from shardlift.model import Cluster, Node
 from shardlift.model.requests import NodeState
-from shardlift.server.native.schemas.base import Document, Moment, Text
+from shardlift.server.native.schemas.base import Document, Moment, Text, read_from
 from shardlift.server.native.schemas.summaries import NowDocument, SummaryDocument
 
 
@@ -86,8 +83,7 @@ class ClusterDocument(Document):
     updated_at: Moment = Field(description="ISO 8601, UTC")
     nodes: list[NodeDocument] = Field(description="Its nodes")
     spares: list[NodeDocument] | None = Field(
-        default=None,
-        description="Spare nodes and temporary masters; null in lists",
+        default=None, description="Spare nodes and temporary masters; null in lists"
     )
     now: NowDocument | None = Field(default=None, description="One-line status; null without `states`")
     summary: SummaryDocument | None = Field(
@@ -117,13 +113,8 @@ class SnapshotDocument(Document):
     """One snapshot."""
 
     snapshot_id: str = Field(validation_alias="id", description="Snapshot ID, the same as in the CSS API")
-    name: str = Field(
-        validation_alias=AliasPath("seen", "name"), description="Its name, also in the engine's repository `shardlift`"
-    )
-    state: str = Field(
-        validation_alias=AliasPath("seen", "state"),
-        description="IN_PROGRESS, SUCCESS, PARTIAL (shards are missing) or FAILED",
-    )
+    name: str = read_from("seen.name", "Its name, also in the engine's repository `shardlift`")
+    state: str = read_from("seen.state", "IN_PROGRESS, SUCCESS, PARTIAL (shards are missing) or FAILED")
     description: str = Field(description="Description from the request")
     automatic: bool = Field(description="Whether a policy took it")
     skipped: list[str] = Field(
@@ -131,16 +122,11 @@ class SnapshotDocument(Document):
         exclude_if=lambda names: not names,
         description="Only in the response that starts it: objects that Shardlift could not save for a later restore",
     )
-    unsafe: bool = Field(
-        validation_alias=AliasPath("seen", "unsafe"),
-        description="Whether it may contain files from a rolled-back upgrade, and so does not count as a backup",
+    unsafe: bool = read_from(
+        "seen.unsafe", "Whether it may contain files from a rolled-back upgrade, and so does not count as a backup"
     )
-    indices: list[str] = Field(validation_alias=AliasPath("seen", "indices"), description="Names of the indices in it")
-    shards: int = Field(validation_alias=AliasPath("seen", "shards"), description="Total number of shards")
-    failed_shards: int = Field(
-        validation_alias=AliasPath("seen", "failed_shards"), description="Number of missing shards"
-    )
-    started_at: Moment | None = Field(validation_alias=AliasPath("seen", "started_at"), description="ISO 8601, UTC")
-    ended_at: Moment | None = Field(
-        validation_alias=AliasPath("seen", "ended_at"), description="ISO 8601, UTC; null while it is running"
-    )
+    indices: list[str] = read_from("seen.indices", "Names of the indices in it")
+    shards: int = read_from("seen.shards", "Total number of shards")
+    failed_shards: int = read_from("seen.failed_shards", "Number of missing shards")
+    started_at: Moment | None = read_from("seen.started_at", "ISO 8601, UTC")
+    ended_at: Moment | None = read_from("seen.ended_at", "ISO 8601, UTC; null while it is running")

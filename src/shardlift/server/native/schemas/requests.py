@@ -7,13 +7,10 @@ from typing import Annotated, Literal, Self, TypeVar
 
 from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, model_validator
 
-from shardlift.model import (
-    Policy,
-    Strategy,
-)
+from shardlift.model import Policy, Strategy
 from shardlift.model.values.gates import gate_name
 from shardlift.server.css.schemas import Truth
-from shardlift.server.native.schemas.base import ImageRef, UpgradeType
+from shardlift.server.native.schemas.base import Body, ImageRef, UpgradeType
 from shardlift.server.native.unknown_fields import reject_misplaced
 from shardlift.service.tasks.policies import policy_of
 
@@ -26,10 +23,8 @@ def _read_gates(value: object) -> object:
     return {name: getattr(gates, name) for name in map(gate_name, value)}
 
 
-class GatesBody(BaseModel):
+class GatesBody(Body):
     """Limits that every node must meet before Shardlift starts on the next one. A missing limit is not checked."""
-
-    model_config = ConfigDict(extra="forbid")
 
     search_latency_ms: float | None = Field(default=None, ge=0, description="Mean query time per shard")
     write_latency_ms: float | None = Field(default=None, ge=0, description="Mean time of an indexing operation")
@@ -52,22 +47,18 @@ def given_gates(body: GatesBody | None) -> dict[str, object]:
     return {name: f"{limit}%" if name.endswith("_percent") else limit for name, limit in given.items()}
 
 
-class PolicyBody(BaseModel):
+class PolicyBody(Body):
     """How a task proceeds from node to node."""
-
-    model_config = ConfigDict(extra="forbid")
 
     canary: Truth | None = Field(
         default=None,
-        description="The first node rejoins without shards and waits for approval; by default, only on adopted "
-        "clusters",
+        description="The first node rejoins without shards and waits for approval; default for adopted clusters",
     )
     gates: CheckedGates | None = Field(default=None, description="What must hold before each node; null for no gates")
     windows: list[str] = Field(
         default=[],
         max_length=50,
-        description="When Shardlift may start on a node, such as `mon-fri 01:00-05:00 Europe/Berlin`; empty for any "
-        "time",
+        description="When a node may start, such as `mon-fri 01:00-05:00 Europe/Berlin`; empty for any time",
     )
     by_hand: Truth = Field(
         default=False, description="An operator does the work on the hosts, and Shardlift does the rest"
@@ -88,10 +79,8 @@ class PolicyBody(BaseModel):
         return policy_of(False, given_gates(self.gates), self.windows)
 
 
-class PolicyChangeBody(BaseModel):
+class PolicyChangeBody(Body):
     """A change to a task's policy. Missing and null fields are unchanged."""
-
-    model_config = ConfigDict(extra="forbid")
 
     canary: Truth | None = Field(
         default=None, description="false approves the canary in advance; true is only possible at the start"

@@ -8,7 +8,7 @@ from dataclasses import replace
 from datetime import datetime
 from typing import Annotated, Any, Literal, Self
 
-from pydantic import AliasPath, BaseModel, BeforeValidator, Field
+from pydantic import BaseModel, BeforeValidator, Field
 
 from shardlift.model import (
     Gates,
@@ -24,7 +24,7 @@ from shardlift.model import (
 )
 from shardlift.planning.estimates.eta import eta
 from shardlift.releases.plain import plain_release
-from shardlift.server.native.schemas.base import Count, Document, Moment, Text
+from shardlift.server.native.schemas.base import Count, Document, Moment, Text, read_from
 from shardlift.server.native.schemas.checks import FindingDocument, list_node_names
 from shardlift.server.native.schemas.summaries import PHASES, LiveDocument, SummaryDocument
 from shardlift.summary.phase import away_nodes, phase_of
@@ -103,6 +103,7 @@ class WaitDocument(Document):
     )
     evidence: dict[str, Any] = Field(description="The evidence, and the names that the actions need")
     actions: list[str] = Field(description=f"What an operator can do to end the wait: {', '.join(WaitAction)}")
+    commands: list[str] = Field(description="The commands that can end the wait, including those for `actions`")
 
 
 class TaskHead(Document):
@@ -111,15 +112,13 @@ class TaskHead(Document):
     task_id: str = Field(validation_alias="id", description="Task ID")
     cluster_id: str = Field(description="Cluster that it acts on")
     kind: str = Field(description=f"One of {', '.join(TaskKind)}")
-    undoes: str | None = Field(
-        default=None,
-        validation_alias=AliasPath("plan", "undoes"),
-        description="The upgrade that this rollback or rejection undoes; null for other kinds",
+    undoes: str | None = read_from(
+        "plan.undoes", "The upgrade that this rollback or rejection undoes; null for other kinds", default=None
     )
-    automatic: bool = Field(
+    automatic: bool = read_from(
+        "plan.automatic",
+        "Whether Shardlift started this rollback automatically, because it loses no writes",
         default=False,
-        validation_alias=AliasPath("plan", "automatic"),
-        description="Whether Shardlift started this rollback automatically, because it loses no writes",
     )
     status: Literal["RUNNING", "SUCCESS", "FAILED", "PARTIAL_FAILED"] = Field(description="Task status")
     aborting: bool = Field(description="Whether an operator has aborted it")
@@ -152,9 +151,7 @@ class TaskHead(Document):
     at_rest: bool = Field(description="Whether it is idle between two nodes")
     approved: bool = Field(description="Whether its canary can receive shards")
     warnings: list[Text] = Field(default=[], description="Nodes that lost their data, and risks for a recovery")
-    findings: list[FindingDocument] = Field(
-        default=[], validation_alias=AliasPath("plan", "findings"), description="The warnings of its initial check"
-    )
+    findings: list[FindingDocument] = read_from("plan.findings", "The warnings of its initial check", default=[])
     rejected: bool = Field(description="Whether an operator has rejected its canary")
     waiting_for: str | None = Field(description="Why it is waiting between two nodes, and what to do; otherwise null")
     hold_until: Moment | None = Field(description="ISO 8601, UTC; when its maintenance window opens; null for none")
@@ -168,20 +165,16 @@ class TaskHead(Document):
         made, left = cls.model_validate(task), eta(task, now)
         made.phase, made.away_nodes = str(phase_of(task)), {name: str(why) for name, why in away_nodes(task).items()}
         if left is not None:
-            made.eta_s, made.eta_low_s, made.eta_high_s = (
-                round(left.left_s),
-                math.floor(left.low_s),
-                math.ceil(left.high_s),
-            )
+            made.eta_s = round(left.left_s)
+            made.eta_low_s, made.eta_high_s = math.floor(left.low_s), math.ceil(left.high_s)
         return made
 
 
 class TaskDocument(TaskHead):
     """A task with the journal of all its nodes."""
 
-    batches: Annotated[list[list[str]], BeforeValidator(list_node_names)] = Field(
-        validation_alias=AliasPath("plan", "batches"),
-        description="Names of the nodes, batch by batch, in plan order",
+    batches: Annotated[list[list[str]], BeforeValidator(list_node_names)] = read_from(
+        "plan.batches", "Names of the nodes, batch by batch, in plan order"
     )
     steps: list[StepDocument] = Field(description="13 sub-steps of each node, in plan order")
     summary: SummaryDocument | None = Field(default=None, description="Status summary; null unless requested")
@@ -280,7 +273,7 @@ class UpgradePathDocument(Document):
     cluster_id: str = Field(description="Cluster ID")
     status: str = Field(description="RUNNING (also while waiting), SUCCESS or ABORTED")
     hop: int = Field(validation_alias="begun", description="Number of hops that have started")
-    hops_total: Count = Field(validation_alias=AliasPath("hops"), description="Total count")
+    hops_total: Count = read_from("hops", "Total count")
     strategy: str | None = Field(description="The strategy for its nodes; null for that of the cluster")
     reindex: bool = Field(description="Whether Shardlift rebuilds indices that are too old, between two hops")
     snapshot: bool = Field(description="Whether Shardlift takes a snapshot before the first hop")
@@ -303,6 +296,6 @@ class UpgradePathDocument(Document):
             hop.to = image.reference if image else None
             if hop.task_id is not None:
                 # A hop begins only once all hops before it are SUCCESS.
-                ended = number < upgrade_path.begun or upgrade_path.status is UpgradePathStatus.SUCCESS or task is None
+                ended = number < upgrade_path.begun or upgrade_path.status is UpgradePathStatus.SUCCESS
                 hop.status = "SUCCESS" if ended or task is None else str(task.status)
         return made

@@ -127,9 +127,7 @@ def _parsed(form: Form, name: str, parse: Callable[[str], T]) -> T | None:
     except WrongValueError as error:
         raise wrong_value(error, name, None) from None
     except ValueError as error:
-        raise UsageError(
-            f"this is not a usable certificate: {error}", field=name, remedy="provide a PEM file"
-        ) from None
+        raise UsageError(f"the certificate is not usable: {error}", field=name, remedy="provide a PEM file") from None
 
 
 @router.post("/add/checks")
@@ -167,9 +165,7 @@ async def check_by_url(visit: Visit) -> HTMLResponse:
         form.refuse(visit, error, *_FIELDS)
         return first_visit(visit, form)
     summary = of_check.existing_verdict(report)
-    summary = replace(
-        summary, detail=joined((summary.detail, "Nothing was stored. Add the cluster below to continue."))
-    )
+    summary = replace(summary, detail=joined((summary.detail, "Nothing was stored. To continue, add the cluster.")))
     return first_visit(visit, form, summary=summary, to_know=of_check.to_know(cluster, report.check.findings))
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from dataclasses import asdict, replace
 from urllib.parse import urlencode
 
@@ -14,6 +13,7 @@ from shardlift.access.rights import Right, require, serves
 from shardlift.errors import ShardliftError, UsageError
 from shardlift.hosts.kinds import kind_of
 from shardlift.model import Cluster, Snapshot, SnapshotState
+from shardlift.model.restore import RestoreReport
 from shardlift.server.web.forms import Form
 from shardlift.server.web.live import live_page, live_route
 from shardlift.server.web.render import Shown, page, shown
@@ -146,7 +146,7 @@ async def show_snapshots(visit: Visit, name: str) -> Response:
 
 
 async def _snapshots(
-    visit: Visitor, cluster: Cluster, form: Form, restore: Form | None = None, notes: Sequence[tuple[str, str]] = ()
+    visit: Visitor, cluster: Cluster, form: Form, restore: Form | None = None, report: RestoreReport | None = None
 ) -> Shown:
     async def ask(_last: object) -> tuple[tuple[Snapshot, ...], tuple[Standing, ...], str]:
         found: tuple[Snapshot, ...] = ()
@@ -169,7 +169,8 @@ async def _snapshots(
         form=form,
         now=visit.service.clock.now(),
         restore=restore or Form({}),
-        notes=notes,
+        notes=[*restore_notes(asdict(report))] if report else (),
+        commands=report.commands if report else (),
         restorable=[(one.seen.name,) * 2 for one in found if one.seen.state in _RESTORABLE],
         targets=[("", cluster.name), *((one.id, one.name) for one in others if one.id != cluster.id)],
         restores=[
@@ -204,8 +205,8 @@ async def restore_snapshot(visit: Visit, name: str) -> Response:
     except ShardliftError as error:
         form.refuse(visit, error, "snapshot", "rename", indices="chosen", cluster="into")
         return page(visit, await _snapshots(visit, cluster, Form({}), form), status=form.status)
-    if notes := [*restore_notes(asdict(begun.report))]:  # nothing stores them, so a redirect would lose them
-        return page(visit, await _snapshots(visit, begun.target, Form({}), notes=notes))
+    if any(restore_notes(asdict(begun.report))):  # nothing stores them, so a redirect would lose them
+        return page(visit, await _snapshots(visit, begun.target, Form({}), report=begun.report))
     return done(visit, f"/clusters/{begun.target.id}/snapshots")
 
 

@@ -28,6 +28,7 @@ from shardlift.server.web.visitors import Visit, Visitor
 from shardlift.service.rights import permit_values
 from shardlift.service.service import Service
 from shardlift.summary import of_check, standings, summaries
+from shardlift.work.checking.earlier_tasks import usual_node_s
 
 router = APIRouter()
 
@@ -69,7 +70,7 @@ async def _shown(visit: Visitor, cluster: Cluster, kind: Kind, form: Form, *, ch
         if check and not form.errors:
             request = _request(visit, cluster, kind, form)
             report = await service.check_move(request)
-            node_s = await standings.usual_restart_s(service, cluster)
+            node_s = await usual_node_s(service.store, cluster)
             values = {
                 "summary": await summaries.of_move_check(service, cluster, request, report),
                 "to_know": of_check.to_know(cluster, report.findings),

@@ -238,9 +238,7 @@ async def _let_fail(service: Service, task: Task) -> str:
     """Let the next node of a simulated cluster fail at its start, and return its name."""
     cluster, node = await service.cluster(task.cluster_id), next_node(task)
     if kind_of(cluster.driver).real or not isinstance(service.backend, Backends) or node is None:
-        raise UsageError(
-            "a failure can only be injected into a node of a simulated cluster, before the task reaches it"
-        )
+        raise UsageError("a failure can only be injected into a simulated node, before the task reaches it")
     note("fault.add", subject=node)
     fault = Fault(uuid.uuid4().hex[:8], FaultKind.NO_START, service.clock.now(), node=node, times=1)
     faults.add(service.backend.simulated.get(cluster.id), fault)

@@ -30,6 +30,7 @@ from shardlift.service.service import Service
 from shardlift.summary import of_check, standings, summaries
 from shardlift.summary.phase import Phase
 from shardlift.summary.standing import Standing
+from shardlift.work.checking.earlier_tasks import usual_node_s
 from shardlift.work.checking.reports import HopReport
 
 router = APIRouter()
@@ -114,7 +115,7 @@ async def _values(visit: Visitor, standing: Standing, form: Form) -> dict[str, A
     values |= {"strategies": strategies, "over_ssh": hosts.inspects, "by_hand": not isinstance(hosts, Driver)}
     if not hops:
         return values
-    goal, node_s = hops[-1].hop.image, await standings.usual_restart_s(service, cluster)
+    goal, node_s = hops[-1].hop.image, await usual_node_s(service.store, cluster)
     if any(one.id == goal.id for one, _ in offered):
         form.values = {**form.values, "image": goal.reference}
     findings, plan = [one for hop in hops for one in hop.check.findings], hops[0].check.plan
