@@ -17,6 +17,7 @@ from shardlift.execution.procedures.procedure import Procedure
 from shardlift.execution.rejection.turning import turn_round
 from shardlift.execution.task_run import NewExecutorNeededError, Stop
 from shardlift.model import SubStep, TaskKind, TaskStatus, WaitKind, open_at, partial_account
+from shardlift.model.task import describe_failure
 from shardlift.store.way_back import WayBackJournal
 
 
@@ -56,7 +57,7 @@ class TaskEnd:
     async def fail(self, stop: Stop) -> TaskStatus:
         if self._task.policy.canary and (await self._context.journal.control(self._task.id)).rejected:
             return await self.turn_round()
-        context, message = self._context, f"{stop.node}, sub-step {stop.step} ({stop.step.title}): {stop.message}"
+        context, message = self._context, describe_failure(stop.node, stop.step, stop.step.title, stop.message)
         recovery = await self._procedure.recover(stop)
         if recovery.rolls_back:
             version, at = str(context.image.version), context.clock.now()

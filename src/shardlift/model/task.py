@@ -332,3 +332,8 @@ def _target_name(plan: Plan, image: Image) -> str:
     """Name the target by its version, or by its display name if the nodes run the same version already."""
     same = str(image.version) in {node.from_version for node in plan.nodes}
     return image.display_name if same else image.reference
+
+
+def describe_failure(node: str, order: int, step_name: str, error: object) -> str:
+    """Return the start of `fail_message`. Stored tasks have this format, and views omit it to show only the notes."""
+    return f"{node}, sub-step {order} ({step_name}): {error}"

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from shardlift.model import Health, Task, TaskStatus
 from shardlift.model.downtime import downtime_s
-from shardlift.model.task import NEW_IMAGE
+from shardlift.model.task import NEW_IMAGE, describe_failure
 from shardlift.summary.facts import users
 from shardlift.summary.modes import choose_wording
 from shardlift.summary.standing import Standing, last_turn
@@ -79,7 +79,7 @@ def _notes(standing: Standing, task: Task) -> str:
     row, said = standing.failure, task.fail_message or ""
     if standing.undone_by is not None and task.status is not TaskStatus.SUCCESS:
         return ""  # the summary says how it was turned round
-    cause = f"{row.node}, sub-step {row.order} ({row.name}): {row.evidence.get('error')}" if row else ""
+    cause = describe_failure(row.node, row.order, row.name, row.evidence.get("error")) if row else ""
     return _OFFER.sub("", said.removeprefix(cause).removeprefix("; "))
 
 
