@@ -17,7 +17,7 @@ CORES := $(shell nproc 2>/dev/null || echo 2)
 .DEFAULT_GOAL := help
 .PHONY: help setup demo test test-unit test-flows test-docs test-real test-page docs pictures test-ssh test-docker test-safety test-long test-trials test-alerts test-engines test-moves test-hops test-adopted test-workers test-hosts test-compose test-clients test-lowest try-new-systems check serve sim bench-moves bench-api bench-check bench-check-url bench-hosts bench-downtime bench-compose bench-compare bench-many-hosts bench-large bench-pages bench-emulator bench-workers wheel bundle release-notes lock clean
 
-help: ## this list
+help: ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1|\2/p' Makefile | while IFS='|' read -r name text; do printf '%-22s %s\n' "$$name" "$$text"; done
 
 setup: $(STAMP) ## build .venv with everything pinned, and .venv/bin/shardlift
@@ -34,11 +34,11 @@ $(STAMP): requirements/dev.txt pyproject.toml tools/setup
 	@tools/setup $(VENV)
 	@touch $(STAMP)
 
-demo: $(STAMP) ## upgrade a real three-node cluster under load, and prove that nothing was lost (ARGS="--strategy in_place")
+demo: $(STAMP) ## upgrade a real three-node cluster under load, and verify that nothing was lost (ARGS="--strategy in_place")
 	@echo "== demo: a real cluster on 127.x addresses, loaded, upgraded, checked, removed"
 	@$(BIN)/shardlift demo --docs 8000 $(ARGS)
 
-test: $(STAMP) ## what each change must pass: at most ten minutes on two cores
+test: $(STAMP) ## the tests that every change must pass: at most ten minutes on two cores
 	@$(PROGRAMS) git openssl postgresql ssh
 	@echo "== test: rules, whole simulated upgrades, commands and servers"
 	@$(PYTEST) tests/unit tests/flows --postgresql -n $$(($(CORES) + 2)) --dist worksteal --durations 30 $(ARGS)
@@ -52,47 +52,47 @@ test-flows: $(STAMP) ## whole simulated tasks, commands and servers
 test-docs: $(STAMP) ## run the commands of the manual, page by page
 	@$(PYTEST) tests/manual -n $$(($(CORES) + 1)) --dist worksteal $(ARGS)
 
-test-real: $(STAMP) ## real programs: the rollback of a node, PostgreSQL, attacks, the wheel, and all of test-page
+test-real: $(STAMP) ## tests with real programs: a node rollback, PostgreSQL, attacks, the wheel, and test-page
 	@$(PROGRAMS) git openssl postgresql chromium
-	@echo "== test-real: the first run fetches the engines"
+	@echo "== test-real: the first run downloads the engines"
 	@$(PYTEST) tests/real --ignore tests/real/hosts --ignore tests/real/compose --postgresql -n $$(($(CORES) + 1)) --dist worksteal $(ARGS)
 
-test-page: $(STAMP) ## the page in Chromium: each state by clicks, and without barriers
+test-page: $(STAMP) ## the web UI in Chromium: every state, and accessibility
 	@$(PROGRAMS) chromium
 	@$(PYTEST) tests/real/page -n $$(($(CORES) + 1)) --dist worksteal $(ARGS)
 
-docs: $(STAMP) ## write the lists of commands, settings, rules, calls and errors from the code into the manual
+docs: $(STAMP) ## generate the manual's lists of commands, settings, rules, API calls and errors
 	@$(BIN)/python tools/reference.py
 
-pictures: $(STAMP) ## docs/images: the drawing of an upgrade, the terminal, and the page during a real upgrade under load
+pictures: $(STAMP) ## regenerate docs/images: the upgrade diagram, the terminal, and the web UI during a real upgrade
 	@$(PROGRAMS) chromium
 	@PYTHONPATH=. $(BIN)/python tools/upgrade_drawing.py
 	@PYTHONPATH=. $(BIN)/python tools/terminal_picture.py
 	@PYTHONPATH=. $(BIN)/python tools/page_pictures.py $(ARGS)
 
 test-ssh: $(STAMP) ## real hosts over SSH: comparison, rehearsal, upgrade under crashes, and each kind of recovery; needs root
-	@echo "== test-ssh: the first run makes three hosts and their packages, which takes minutes"
+	@echo "== test-ssh: the first run creates three hosts and their packages, which takes minutes"
 	@$(PYTEST) tests/real/hosts -n 0 --timeout 3600 $(ARGS)
 
 test-docker: $(STAMP) ## a real node in a Compose project is upgraded and rolled back, on a private Docker engine; needs root
 	@echo "== test-docker: the first run downloads Docker and builds two images"
 	@$(PYTEST) tests/real/compose -n 0 --timeout 3600 $(ARGS)
 
-test-safety: $(STAMP) ## the simulator finds each planted bug, and workers take over from failed ones
+test-safety: $(STAMP) ## the simulator detects each injected bug, and workers take over from failed ones
 	@$(PROGRAMS) postgresql
 	@$(PYTEST) tests/long/trials/test_sim_trials.py -n auto $(ARGS)
 	@$(PYTEST) tests/long/workers/test_small_fleet.py -n 0 $(ARGS)
 
-test-long: ## all that CI leaves out: hours
+test-long: ## all tests that CI omits; takes many hours
 	@$(MAKE) --keep-going test-lowest test-trials test-alerts test-engines test-moves test-hops test-adopted test-workers test-hosts test-compose test-clients
 	@$(MAKE) sim SEEDS=2300
 	@$(MAKE) sim SEEDS=500 ARGS="--first 1000000"
 	@$(MAKE) sim SEEDS=500 ARGS="--first 3000000"
 
-test-trials: $(STAMP) ## planted bugs are found, generated requests get documented answers, local nodes bear any crash
+test-trials: $(STAMP) ## injected bugs, API fuzzing, and crashes with local nodes
 	@$(PYTEST) tests/long/trials -n auto $(ARGS)
 
-test-alerts: $(STAMP) ## each alert fires when a simulated upgrade gets into its state, and no other alert does
+test-alerts: $(STAMP) ## each alert fires in its own state of a simulated upgrade, and only then
 	@$(PYTEST) tests/long/alerts -n auto $(ARGS)
 
 test-engines: $(STAMP) ## real nodes under faults: snapshots, remedies, pauses, rebuilt indices
@@ -120,11 +120,11 @@ test-hosts: bundle ## real hosts under faults, with systemd, SSH, apt, dnf and a
 test-compose: $(STAMP) ## Compose projects with both engines, under faults, and each refusal; needs root
 	@$(PYTEST) tests/long/compose -n 0 --timeout 7200 $(ARGS)
 
-test-clients: $(STAMP) ## the SDKs of Python, Go and Node and otcextensions on real hosts; needs root (ARGS="-k simulated": does not)
+test-clients: $(STAMP) ## the SDKs of Python, Go and Node and otcextensions on real hosts; needs root (except with ARGS="-k simulated")
 	@$(PROGRAMS) go node
 	@$(PYTEST) tests/long/clients -n 0 -s --timeout 7200 $(ARGS)
 
-test-lowest: $(STAMP) ## the quick tests with the lowest versions of all packages that pyproject.toml allows
+test-lowest: $(STAMP) ## the unit tests with the lowest dependency versions that pyproject.toml allows
 	@rm -rf $(LOWEST)
 	@$(BIN)/python -m venv --without-pip $(LOWEST)
 	@$(UV) --resolution lowest-direct --all-extras -r pyproject.toml
@@ -134,7 +134,7 @@ test-lowest: $(STAMP) ## the quick tests with the lowest versions of all package
 try-new-systems: ## make demo and make test on new Debian 12 and 13 systems, as an ordinary user and as root; needs root
 	@tools/try_new_systems $(ARGS)
 
-check: $(STAMP) ## format, lint, ShellCheck, types, layers, what may be committed
+check: $(STAMP) ## format, lint, ShellCheck, types, import layers, tracked files
 	@echo "== check: format"
 	@$(BIN)/ruff format --check
 	@echo "== check: lint"
@@ -152,19 +152,19 @@ check: $(STAMP) ## format, lint, ShellCheck, types, layers, what may be committe
 serve: $(STAMP) ## the API and the runner, in the foreground
 	@$(BIN)/shardlift serve $(ARGS)
 
-sim: $(STAMP) ## simulated upgrades under faults (SEEDS=2000, or SEED=17 to repeat one with its transcript; ARGS="--first 1000000" for paths, 2000000 for the way back, 3000000 for reverts)
+sim: $(STAMP) ## simulated upgrades under faults (SEEDS=2000, or SEED=17 to repeat one with its transcript; ARGS="--first 1000000" for paths, 2000000 for rollbacks, 3000000 for reverts)
 	@$(BIN)/python -m shardlift.trials $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),200)) $(ARGS)
 
 bench-moves: $(STAMP) ## bytes and time of each strategy and of plain scripts, simulated and real (ARGS="--simulated 10 --real 3")
 	@echo "== bench-moves: each strategy and plain scripts, on simulated and on real nodes"
 	@$(BIN)/python tools/bench_moves.py $(ARGS)
 
-bench-api: $(STAMP) ## polls of UpgradeDetail a second, from 10 to 10,000 tasks, compared with moto
-	@echo "== bench-api: filling homes and starting servers first; moto comes into a venv of its own"
+bench-api: $(STAMP) ## UpgradeDetail polls per second, from 10 to 10,000 tasks, compared with moto
+	@echo "== bench-api: preparing state directories and servers; moto is installed in a separate venv"
 	@$(BIN)/python tools/bench_api.py $(ARGS)
 
 bench-check: $(STAMP) ## time and memory of check without REST, for clusters of 10 to 1,000 nodes
-	@echo "== bench-check: rules, plan and dry run, each size in a process of its own"
+	@echo "== bench-check: rules, plan and dry run, each size in a separate process"
 	@$(BIN)/python tools/bench_check.py $(ARGS)
 
 bench-check-url: $(STAMP) ## requests, bytes, time and memory of check URL on a cluster of 1,000 nodes (ARGS="--nodes 100")
@@ -188,15 +188,15 @@ bench-compare: $(STAMP) ## time and memory of a comparison on a real host, also 
 	@PYTHONPATH=. $(BIN)/python tools/bench_compare.py $(ARGS)
 
 bench-many-hosts: $(STAMP) ## time and memory while 100 simulated hosts stage and rehearse an upgrade (ARGS="--hosts 500")
-	@echo "== bench-many-hosts: SSH servers on loopback addresses answer like the host agent"
+	@echo "== bench-many-hosts: SSH servers on loopback addresses imitate the host agent"
 	@$(BIN)/python tools/bench_many_hosts.py $(ARGS)
 
-bench-large: $(STAMP) ## cluster show of 1,000 nodes beside 100, and an upgrade of 1,000 that people watch (ARGS="--nodes 300")
+bench-large: $(STAMP) ## `cluster show` for 100 and 1,000 nodes, and a watched upgrade of 1,000 nodes (ARGS="--nodes 300")
 	@echo "== bench-large: a fake cluster and a simulated one; this takes about five minutes"
 	@PYTHONPATH=. $(BIN)/python tools/bench_large.py $(ARGS)
 
-bench-pages: $(STAMP) ## what 200 open pages of one upgrade of 100 nodes cost the server (ARGS="--pages 50")
-	@echo "== bench-pages: a simulated cluster without pages, with them, and without again; this takes five minutes"
+bench-pages: $(STAMP) ## server load from 200 browser tabs that show a 100-node upgrade (ARGS="--pages 50")
+	@echo "== bench-pages: a simulated cluster without, with, and again without open tabs; this takes five minutes"
 	@$(BIN)/python tools/bench_pages.py $(ARGS)
 
 bench-workers: $(STAMP) ## 2,000 upgrades by 1, 2 and 4 workers on PostgreSQL: time and cost (ARGS="--clusters 200 --workers 2")
@@ -204,7 +204,7 @@ bench-workers: $(STAMP) ## 2,000 upgrades by 1, 2 and 4 workers on PostgreSQL: t
 	@echo "== bench-workers: creates the clusters and submits the upgrades, which takes minutes, and then starts the workers"
 	@PYTHONPATH=. $(BIN)/python tools/bench_workers.py $(ARGS)
 
-bench-emulator: $(STAMP) ## 500 simulated upgrades at once, with faults, in one process (ARGS="--clusters 100")
+bench-emulator: $(STAMP) ## 500 concurrent simulated upgrades, with faults, in one process (ARGS="--clusters 100")
 	@echo "== bench-emulator: creates the clusters, upgrades them together, and retries until all have succeeded"
 	@$(BIN)/python tools/bench_emulator.py $(ARGS)
 
@@ -212,12 +212,12 @@ wheel: $(STAMP) ## dist/shardlift-VERSION-py3-none-any.whl, for `uv tool install
 	@rm -f dist/shardlift-*.whl  # so that the commands of docs/production.md find one wheel
 	@$(BIN)/hatchling build --target wheel
 	@sed -n '/==/s/ \\$$//p' requirements/runtime.txt >dist/constraints.txt
-	@echo "dist/constraints.txt: the versions that we have tested it with"
+	@echo "dist/constraints.txt: the tested dependency versions"
 
 bundle: $(STAMP) ## dist/shardlift-VERSION-SYSTEM.tar for machines without a network, and its software bill of materials
 	@tools/bundle
 
-release-notes: ## what CHANGELOG.md says about the newest version
+release-notes: ## print the changelog of the latest version
 	@awk '/^## / { count++ } count == 1' CHANGELOG.md
 
 lock: $(STAMP) ## recompile requirements/*.txt from pyproject.toml
