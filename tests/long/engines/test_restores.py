@@ -88,10 +88,10 @@ def test_a_restore_needs_the_printed_roles_and_outlives_its_command(
         assert (code, "films is a closed index" in err) == (3, True), err
         log = fast_home / "restore.log"
         killed = Shardlift(fast_home, *_RESTORE, "--indices", "books", "--rename", "new-*", output=log)
-        killed.says("restores 1 index")
+        killed.says("is restoring 1 index")
         killed.kill()
         killed.wait(10)
-        until(lambda: shardlift("snapshot", "list", "books")[1], lambda text: "restored 1 index" in text)
+        until(lambda: shardlift("snapshot", "list", "books")[1], lambda text: "Restored 1 index" in text)
         assert (count("new-books"), count("books"), count("shelf")) == (3, 4, 4)
 
         cluster.call("DELETE", "/books,films").raise_for_status()

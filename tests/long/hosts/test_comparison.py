@@ -186,7 +186,7 @@ async def test_a_comparison_ends_at_any_time_and_leaves_nothing(shop_of: Shop, f
     books = shop_of("opensearch")
     rack, to = books.rack, books.version
     running = shop.begin(fast_home, tmp_path, to, "--listen", "10m")
-    running.says("listening")
+    running.says("capturing")
     owners = ["opensearch opensearch 750"] * 2
     assert rack.run("h1", _ABILITIES).splitlines() == ["0", *owners], "no network, repository, or way in"
     running.send_signal(signal.SIGINT)
@@ -197,7 +197,7 @@ async def test_a_comparison_ends_at_any_time_and_leaves_nothing(shop_of: Shop, f
     running.says("starting")
     running.send_signal(signal.SIGKILL)
     running = shop.begin(fast_home, tmp_path, to, "--indices", "shop,letters", "--json")
-    running.says("asking")
+    running.says("querying")
     rack.run("h1", "sudo rm /etc/opensearch/dull.txt")  # the second start lacks the word list
     assert running.wait(UPGRADE_S) == 3
     (finding,) = json.loads((tmp_path / "output").read_text())["differences"]

@@ -143,7 +143,7 @@ def test_a_slow_log_and_a_failing_template_with_the_role_of_1f3a1b29(
     log = slow_logs.record(books, tmp_path / "opensearch-2.19.1.gz")
     with operating(books, fast_home, monkeypatch):
         running = shop.begin(fast_home, tmp_path, TARGET, "--queries", str(log), "--json", "--listen", "90s")
-        running.says("listening")
+        running.says("capturing")
         reserve_logs_for_data_streams(rack)
         assert running.wait(UPGRADE_S) == 3
     found = json.loads((tmp_path / "output").read_text())
