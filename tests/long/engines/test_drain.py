@@ -73,7 +73,7 @@ async def assert_failed_at_the_start(stage: Stage, server: Server, sdk: Sdk, nod
     assert task.current_node_name == node
     row = task.current_node_detail[10]
     assert (row.name, row.status) == ("Node start", "FAILED")
-    assert "retry" in row.desc
+    assert "remedy: fix the cause" in row.desc
     assert [one.status for one in task.current_node_detail[:10]] == ["SUCCESS"] * 10
     keys = read_credentials(stage.settings.credentials_path)
     async with httpx.AsyncClient(base_url=await server.url(), headers={"X-Auth-Token": keys.token}) as client:

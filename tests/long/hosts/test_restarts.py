@@ -142,6 +142,6 @@ def test_a_restart_is_refused_only_if_a_node_certainly_could_not_start_again(
     rack.run("h1", "sudo rm /etc/opensearch.secret")
     rack.run("h2", "echo -Xmx1t | sudo tee -a /etc/opensearch/jvm.options")
     assert found() - before == {
-        ("h1", "block", f"{variable} names /etc/opensearch.secret"),
+        ("h1", "block", f"{variable} points to /etc/opensearch.secret"),
         ("h2", "warn", "/etc/opensearch/jvm.options"),
     }

@@ -132,7 +132,7 @@ def test_a_wrong_setting_is_named_and_a_removed_service_keeps_its_data(rack: Rac
     rack.run(HOST, "echo SHARDLIFT_PORT=none | sudo tee -a /etc/shardlift.env")
     refused = rack.ssh(HOST, "sudo shardlift service install", capture_output=True)
     assert refused.returncode == 1
-    assert b"the value of the setting SHARDLIFT_PORT is not valid" in refused.stderr
+    assert b"invalid value for the setting SHARDLIFT_PORT" in refused.stderr
     rack.run(HOST, "sudo sed -i /SHARDLIFT_PORT/d /etc/shardlift.env && sudo shardlift service install")
     rack.run(HOST, "sudo shardlift service remove && sudo shardlift service remove")
     assert rack.run(HOST, "systemctl list-unit-files --no-legend 'shardlift*'; true") == ""
