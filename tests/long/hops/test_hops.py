@@ -17,7 +17,7 @@ from shardlift.demo.load import INDICES
 from shardlift.demo.server import log_tail, serving
 from shardlift.demo.stage import under_load
 from shardlift.errors import RefusedError
-from shardlift.model import Strategy, TaskStatus, UpgradePath, UpgradePathStatus
+from shardlift.model import Strategy, TaskStatus, UpgradePath, UpgradePathStatus, WaitKind
 from shardlift.model.requests import UpgradeRequest
 from shardlift.text.readable import release_name
 from tests.engine.cluster import RATES, say
@@ -174,7 +174,7 @@ async def until_it_waits(real: LoadedCluster) -> UpgradePath:
     while True:  # the test has a time limit
         upgrade_path = await service.upgrade_paths.newest(await real.now())
         waits = upgrade_path.waiting_for or ""
-        assert "has failed" not in waits, waits
+        assert not upgrade_path.waits or upgrade_path.waits.kind is not WaitKind.HOP_FAILED, waits
         if upgrade_path.status is not UpgradePathStatus.RUNNING or (
             "index_compatible" in waits and upgrade_path.look_at is not None
         ):

@@ -53,7 +53,7 @@ async def test_a_path_only_takes_longer(fast_home: Path, kind: str) -> None:
             while not (await service.task(task_id)).completed:
                 await service.clock.sleep(0.1)
             await stalled(settings, service.resume(task_id))
-            while "new indices" not in ((await paths.newest(cluster)).waiting_for or ""):
+            while "indices to be rebuilt" not in ((await paths.newest(cluster)).waiting_for or ""):
                 await service.clock.sleep(0.1)
             await stalled(settings, paths.resume(cluster))
             while (path := await paths.newest(cluster)).status is UpgradePathStatus.RUNNING:

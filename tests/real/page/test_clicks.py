@@ -139,7 +139,7 @@ def test_a_window_needs_nobody_and_a_node_that_is_down_does(site: Site, context:
     page = site.sign_in(context, "/clusters/books/upgrade")
     page.locator("[name=window]").fill(closed_window())
     press(page, "Update the plan")
-    assert "at once" not in page.locator("#plan").inner_text()
+    assert "immediately" not in page.locator("#plan").inner_text()
     press(page, "Start the upgrade")
     see(page, "books will start automatically on")
     expect(fact(page, "Action required")).to_have_text("No")

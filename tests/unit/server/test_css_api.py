@@ -288,4 +288,4 @@ async def test_a_task_says_that_it_waits_for_its_turn_until_it_does_not(world: W
     await world.upgrade()
     assert "Waiting for its turn" in (await details(world))[0]["currentNodeDetail"][0]["desc"]
     await world.service.pause(ahead[0].id)
-    assert "It waits" not in (await details(world))[0]["currentNodeDetail"][0]["desc"]
+    assert "Waiting for its turn" not in (await details(world))[0]["currentNodeDetail"][0]["desc"]
