@@ -22,7 +22,7 @@ def add(cluster: SimulatedCluster, fault: Fault) -> None:
                 f"the cluster already has {FAULTS_MAX} faults",
                 field="cluster",
                 value=cluster.cluster_id,
-                remedy="clear some with `shardlift fault clear`",
+                remedy=advise("clear some with `shardlift fault clear`"),
             )
         if fault.node is not None and fault.node not in world.nodes:
             raise UsageError(
@@ -50,7 +50,7 @@ def clear(cluster: SimulatedCluster, fault_id: str | None) -> tuple[Fault, ...]:
                 f"fault {fault_id!r} not found",
                 field="fault",
                 value=fault_id,
-                remedy="`shardlift fault list` lists all faults",
+                remedy=advise("`shardlift fault list` lists all faults"),
             )
         ended = [fault for fault in cluster.faults.values() if fault_id in {None, fault.id}]
         for fault in ended:
@@ -138,13 +138,12 @@ def _begin(cluster: SimulatedCluster, fault: Fault) -> None:
 
 def _end(cluster: SimulatedCluster, fault: Fault) -> None:
     world, name = cluster.world, fault.node or ""
-    others = any(one.kind is fault.kind and one.node == name for one in cluster.faults.values())
-    if others or name not in world.nodes:
+    others = [one for one in cluster.faults.values() if one.kind is fault.kind and one.node == name]
+    if (node := world.nodes.get(name)) is None or (others and fault.kind is not FaultKind.SLOW):
         return
-    node = world.nodes[name]
     match fault.kind:
         case FaultKind.SLOW:
-            node.slowness = 1.0
+            node.slowness = (others[-1].factor or 1.0) if others else 1.0
             world.changed()
         case FaultKind.NO_START:
             node.starts = True

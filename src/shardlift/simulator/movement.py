@@ -15,6 +15,7 @@ from collections.abc import Callable, Sequence
 
 from shardlift.model import AWARE_OF, REBALANCE, CopyState
 from shardlift.model import Move as Wish
+from shardlift.model.values.numbers import duration
 from shardlift.simulator.deciders import allowed, immovable, may_remain, takes_none, unsuitable
 from shardlift.simulator.parts import Copy, Data, Flow, Group, Move, SimIndex, SimNode
 from shardlift.simulator.settings import own_filters
@@ -95,7 +96,7 @@ def _again(cluster: ClusterState) -> str:
 
 def _delay_s(cluster: ClusterState, copy: Copy) -> float:
     text = cluster.indices[copy.index].settings.get("index.unassigned.node_left.delayed_timeout", "")
-    return float(text.rstrip("s")) if text.endswith("s") else _DELAYED_S
+    return duration(text) if text else _DELAYED_S
 
 
 def _promote(cluster: ClusterState, lost: Copy) -> None:

@@ -10,6 +10,7 @@ import pytest
 
 from shardlift.errors import EngineError
 from shardlift.model import CopyState, EngineKind, Health, Move, Version
+from shardlift.simulator import movement
 from shardlift.simulator.build import build_world
 from shardlift.simulator.engine import SimEngine
 from shardlift.simulator.interceptors import NoInterceptor
@@ -384,3 +385,13 @@ async def test_a_lost_call_is_no_answer() -> None:
     world = world_of(IndexSpec("books"))
     assert await SimEngine(world).answers(names(world)[0])
     assert not await SimEngine(world, Shut()).answers(names(world)[0])
+
+
+@pytest.mark.parametrize(("delay", "seconds"), [("30s", 30), ("5m", 300), ("500ms", 0.5), ("0", 0), ("1h", 3600)])
+async def test_replicas_wait_for_the_configured_delay_after_a_node_leaves(delay: str, seconds: float) -> None:
+    world = world_of(IndexSpec("books", primaries=3, replicas=1))
+    world.indices["books"].settings["index.unassigned.node_left.delayed_timeout"] = delay
+    node = world.nodes[names(world)[-1]]
+    copies = world.copies_on(node.name)
+    movement.node_left(world, node)
+    assert {copy.delayed_until_s - world.now_s for copy in copies} == {seconds}
