@@ -10,6 +10,7 @@ from __future__ import annotations
 import ctypes
 import os
 import shutil
+import socket
 import sys
 from collections import Counter
 from collections.abc import Callable, Iterator
@@ -101,6 +102,14 @@ def root() -> None:
     __tracebackhide__ = True
     if os.geteuid() != 0:
         _missing("root", "run it as root, in a checkout of root's own")
+
+
+def ipv6() -> None:
+    __tracebackhide__ = True
+    try:
+        socket.create_server(("::1", 0), family=socket.AF_INET6).close()
+    except OSError:
+        _missing("IPv6 on loopback", "sudo sysctl net.ipv6.conf.lo.disable_ipv6=0")
 
 
 def java(reference: str) -> Jvm:

@@ -84,7 +84,7 @@ class Settings(BaseSettings):
         description="with PostgreSQL: name of the network whose hosts this process can reach; the process only works "
         "on clusters that were adopted in that site",
     )
-    host: str = Field(default="127.0.0.1", description="address that `serve` listens on")
+    host: str = Field(default="127.0.0.1", description="IPv4 or IPv6 address that `serve` listens on")
     page_hosts: str = Field(
         default="", description="comma-separated host names for the web UI, besides localhost and this machine's names"
     )

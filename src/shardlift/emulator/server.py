@@ -25,6 +25,7 @@ from shardlift.hosts.kinds import kind_of
 from shardlift.images.catalogue import Catalogue
 from shardlift.model import Cluster, InstanceType, Simulation, SnapshotState, Strategy
 from shardlift.model.requests import CreateCluster, Credentials, NodeGroup
+from shardlift.model.values.addresses import build_url
 from shardlift.server.backends import open_backend
 from shardlift.server.connections import Server, listen
 from shardlift.server.docs import NATIVE_ERRORS
@@ -269,7 +270,7 @@ async def emulating(settings: Settings, shape: Shape) -> AsyncIterator[tuple[Ser
 @asynccontextmanager
 async def _answering(app: FastAPI, settings: Settings) -> AsyncIterator[str]:
     with listen(settings) as listener:
-        url = f"http://{settings.host}:{listener.getsockname()[1]}"
+        url = build_url(settings.host, listener.getsockname()[1])
         server = Server(app, listener, settings)
         serving = asyncio.create_task(server.serve())
         listening = asyncio.create_task(server.listening.wait())

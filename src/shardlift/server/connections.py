@@ -27,6 +27,7 @@ import uvicorn
 
 from shardlift.config.settings import Settings
 from shardlift.errors import UsageError
+from shardlift.model.values.addresses import build_url
 from shardlift.server.http_server import LimitedHttp
 from shardlift.server.names import site_of
 from shardlift.system.tls import TlsFiles, server_context
@@ -45,14 +46,15 @@ _log = structlog.get_logger(__name__)
 
 def listen(settings: Settings) -> socket.socket:
     """Return a socket that listens on the configured address. Raises UsageError."""
+    family = socket.AF_INET6 if ":" in settings.host else socket.AF_INET
     try:
-        listener = socket.create_server((settings.host, settings.port), backlog=_BACKLOG)
+        listener = socket.create_server((settings.host, settings.port), family=family, backlog=_BACKLOG)
     except OSError as error:
         raise UsageError(
             f"cannot listen on {settings.host} port {settings.port}: {error.strerror}",
             field="--port",
             value=settings.port,
-            remedy="choose a different port, or 0 for any free port",
+            remedy="specify an address of this machine and a free port, or port 0 for any free port",
         ) from None
     # Connections inherit this. uvloop sets it by itself, but with asyncio's loop each body would wait 40 ms for the
     # client to acknowledge the head.
@@ -109,7 +111,8 @@ class Server(uvicorn.Server):
     def address(self) -> str:
         """Return the URL at which programs on this machine reach the server, without any name to look up."""
         host, port = self._listener.getsockname()[:2]
-        return f"{'https' if self.config.is_ssl else 'http'}://{'127.0.0.1' if host == '0.0.0.0' else host}:{port}"  # noqa: S104  (it compares, and does not listen)
+        host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(host, host)  # noqa: S104  (it compares, and does not listen)
+        return build_url(host, port, tls=self.config.is_ssl)
 
     def is_local(self) -> bool:
         """Return whether only this machine can reach the server."""

@@ -24,6 +24,7 @@ from shardlift.config.home import no_server, prepare_home, write_file
 from shardlift.config.settings import Settings
 from shardlift.errors import UsageError
 from shardlift.execution.executor import Event
+from shardlift.model.values.addresses import build_url
 from shardlift.server import connections, http_server
 from shardlift.server.app import create_app
 from shardlift.server.backends import open_home_service
@@ -108,7 +109,7 @@ async def _serve(settings: Settings, work: Work, readied: Readied, make_app: Cal
         _warn(tls.check_files(files, settings.host, datetime.now(UTC)))
     connections.raise_descriptor_limit()
     listener = connections.listen(settings)
-    url = f"{'https' if files else 'http'}://{settings.host}:{listener.getsockname()[1]}"
+    url = build_url(settings.host, listener.getsockname()[1], tls=files is not None)
     async with open_home_service(settings, role="serve") as service:
         await service.keys.check()  # a wrong master key stops the server here, not at each request
         await service.audit.prune()

@@ -22,6 +22,7 @@ import httpx
 import pytest
 
 from shardlift import __version__
+from tests.support import needs
 
 
 @contextmanager
@@ -143,3 +144,16 @@ def test_serve_refuses_a_used_port_and_an_unusable_receiver_before_it_says_that_
     code, _, err = shardlift("serve", "--port", "0")
     assert (code, "URL 1 in SHARDLIFT_NOTIFY_APPRISE is not a valid Apprise URL" in err) == (2, True), err
     assert not re.search("serving|hush|Traceback|Warning", err)
+
+
+@pytest.mark.parametrize("host", ["::1", "::"])
+def test_a_server_listens_on_an_ipv6_address(
+    host: str, fast_home: Path, shardlift: Callable[..., tuple[int, Any, str]]
+) -> None:
+    needs.ipv6()
+    with serving(fast_home, host=host) as (_, served):
+        profile = tomllib.loads((fast_home / "credentials.toml").read_text())["default"]
+        assert httpx.URL(profile["url"]).host == host
+        assert httpx.URL(served["address"]).host == "::1"
+        assert httpx.get(f"{served['address']}/docs", timeout=60, trust_env=False).status_code == 200
+        assert shardlift("cluster", "list")[0] == 0

@@ -69,6 +69,10 @@ def address(url: str) -> str:
     return (f"[{host}]" if ":" in host else host) + (f":{port}" if port else "")
 
 
+def build_url(host: str, port: int, *, tls: bool = False) -> str:
+    return f"{'https' if tls else 'http'}://{f'[{host}]' if ':' in host else host}:{port}"
+
+
 def with_port(url: str) -> str:
     """Return the URL with the port that it leads to, and without a login."""
     place = address(url)

@@ -15,6 +15,7 @@ from shardlift.config.home import write_file
 from shardlift.config.reading import toml_of
 from shardlift.errors import UsageError
 from shardlift.model.requests import Credentials
+from shardlift.model.values.addresses import build_url
 
 if TYPE_CHECKING:  # the command line reads the profile without the service, which is slow to import
     from shardlift.service.service import Service
@@ -98,7 +99,7 @@ async def default_project(service: Service) -> str:
     profile = profile_of(settings.credentials_path)
     if profile is not None:
         return profile.project_id
-    await first_project(service, f"http://{settings.host}:{settings.port}")
+    await first_project(service, build_url(settings.host, settings.port))
     projects = await service.projects()
     if len(projects) > 1:
         raise UsageError(
