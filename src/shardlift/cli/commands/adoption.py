@@ -142,7 +142,7 @@ def forget(
     cluster: Annotated[str, typer.Argument(help="Name or ID of the adopted cluster.", autocompletion=cluster_names)],
     *,
     force: Annotated[
-        bool, typer.Option("--force", help="Forget it even if settings have not been restored yet.")
+        bool, typer.Option("--force", help="Proceed even if settings have not been restored yet.")
     ] = False,
     as_json: AsJson = False,
 ) -> None:

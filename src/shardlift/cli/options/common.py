@@ -39,7 +39,7 @@ Downtime = Annotated[
 ]
 HostCommand = Annotated[
     str | None,
-    typer.Option(help="Script that does the work on the hosts of an adopted cluster. See `shardlift docs hosts`."),
+    typer.Option(help="Script that manages the nodes of an adopted cluster. See `shardlift docs hosts`."),
 ]
 
 

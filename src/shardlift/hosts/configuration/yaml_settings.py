@@ -126,7 +126,7 @@ class SettingsFile:
             names = ", ".join([*edits.names, *edits.values, *edits.added])
             raise DriverError(
                 f"Shardlift cannot change {names} in {self.name} without affecting other settings",
-                remedy="put each on its own line, without an anchor that other lines use; then try again",
+                remedy="put each setting on its own line, without shared YAML anchors, then try again",
             )
 
 

@@ -272,7 +272,7 @@ async def remove_spare_host(found: OfCluster, host: Host) -> dict[str, str]:
 @serves(Service.forget)
 async def forget_cluster(
     found: OfCluster,
-    force: Annotated[bool, Query(description="Forget it even if settings have not been restored yet")] = False,
+    force: Annotated[bool, Query(description="Proceed even if settings have not been restored yet")] = False,
 ) -> ClusterDocument:
     """Only for the owner of the state directory. The cluster keeps running. Refused while a task is running."""
     await found.service.forget(found.cluster, force=force)
