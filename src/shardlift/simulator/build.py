@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Sequence
+from dataclasses import replace
 
 from shardlift.model import Cluster, CopyState, EngineKind, Image, Node, Version
 from shardlift.simulator import membership
@@ -67,20 +68,9 @@ def build_world(
 def extra_node(world: World, node: Node, image: Image) -> SimNode:
     """Return another node, not started yet. Its machine is like the others, and its disk is empty."""
     like = next(iter(world.nodes.values()))
-    return SimNode(
-        name=node.name,
-        address=node.address,
-        zone=node.zone,
-        roles=frozenset(node.roles or _DEFAULT_ROLES[image.engine]),
-        engine=image.engine,
-        version=image.version,
-        image_id=image.id,
-        node_id=f"id-new-{world.new_number()}",
-        ephemeral_id="",
-        boot_s=like.boot_s,
-        disk_bytes=like.disk_bytes,
-        filler_bytes=like.disk_bytes // 5,
-        extra=True,
+    stopped = _stopped_node(node, image, image.id, f"id-new-{world.new_number()}")
+    return replace(
+        stopped, boot_s=like.boot_s, disk_bytes=like.disk_bytes, filler_bytes=like.disk_bytes // 5, extra=True
     )
 
 
@@ -96,18 +86,19 @@ def _place(world: World, copy: Copy, data: list[SimNode], first: int) -> None:
 
 
 def _node(node: Node, cluster: Cluster, at: int) -> SimNode:
+    stopped = _stopped_node(node, cluster, node.image_id, f"id-{at}")
+    return replace(stopped, ephemeral_id=f"e-{at}", pid=100 + at, up=True, serving=True, booted=True)
+
+
+def _stopped_node(node: Node, release: Cluster | Image, image_id: str, node_id: str) -> SimNode:
     return SimNode(
         name=node.name,
         address=node.address,
         zone=node.zone,
-        roles=frozenset(node.roles or _DEFAULT_ROLES[cluster.engine]),
-        engine=cluster.engine,
-        version=cluster.version,
-        image_id=node.image_id,
-        node_id=f"id-{at}",
-        ephemeral_id=f"e-{at}",
-        pid=100 + at,
-        up=True,
-        serving=True,
-        booted=True,
+        roles=frozenset(node.roles or _DEFAULT_ROLES[release.engine]),
+        engine=release.engine,
+        version=release.version,
+        image_id=image_id,
+        node_id=node_id,
+        ephemeral_id="",
     )

@@ -132,6 +132,16 @@ _UPGRADES_ONLY = frozenset(
         *_READINESS,
     }
 )
+# Asked of an order, batch by batch.
+BATCH_RULES: tuple[Rule, ...] = (
+    order.unavailable_budget,
+    order.tier_order,
+    order.one_master_at_a_time,
+    order.last_old_master,
+    order.no_shared_shards,
+    order.tier_stays,
+)
+
 # What matters only while the other nodes go on, or while copies move. A task with a downtime asks all other rules.
 _ROLLING_ONLY = frozenset(
     {
@@ -143,12 +153,7 @@ _ROLLING_ONLY = frozenset(
         availability.master_quorum,
         availability.last_started_copy,
         availability.writes_go_on,
-        order.unavailable_budget,
-        order.tier_order,
-        order.one_master_at_a_time,
-        order.last_old_master,
-        order.no_shared_shards,
-        order.tier_stays,
+        *BATCH_RULES,
         placement.copies_fit,
         placement.closed_indices_replicated,
         placement.zones_present,
@@ -161,16 +166,6 @@ _ROLLING_ONLY = frozenset(
 )
 # CSS wants three data nodes where all of them are emptied one after the other; a node alone asks where its copies go.
 _THREE_NODES = frozenset({TaskKind.UPGRADING, TaskKind.AZ_MIGRATION})
-
-# Asked of an order, batch by batch.
-BATCH_RULES: tuple[Rule, ...] = (
-    order.unavailable_budget,
-    order.tier_order,
-    order.one_master_at_a_time,
-    order.last_old_master,
-    order.no_shared_shards,
-    order.tier_stays,
-)
 
 # Asked right before a node stops (sub-step 1): the rules whose answer can have changed. The order is not checked again:
 # it was safe when it was made, and another master may have been elected since.
