@@ -18,6 +18,7 @@ from shardlift.model import TaskKind
 from shardlift.model.task import NEW_IMAGE
 from shardlift.store.keys import KeyStore
 from shardlift.system.clock import Clock
+from shardlift.text.remedy import advise
 
 _NAME = re.compile(r"[A-Za-z0-9_-]{1,64}")
 
@@ -125,5 +126,5 @@ class Agencies:
                 f"agency {name} does not allow {action}",
                 field="agency",
                 value=name,
-                remedy="specify an agency that does, or create one with `shardlift agency create`",
+                remedy=advise("specify an agency that does, or create one with `shardlift agency create`"),
             )

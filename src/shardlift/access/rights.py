@@ -17,6 +17,7 @@ from functools import wraps
 from typing import ParamSpec, TypeVar
 
 from shardlift.errors import NotPermittedError
+from shardlift.text.remedy import advise
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -85,11 +86,11 @@ _REFUSALS = {
     ),
     Level.ADMINISTRATOR: (
         "an administrator",
-        "ask an administrator, or use an administrator key; `shardlift credentials` on the server shows one",
+        advise("ask an administrator, or use an administrator key; `shardlift credentials` on the server shows one"),
     ),
     Level.OWNER: (
         "the owner of the state directory",
-        "run the command, or `shardlift open`, on the server, as the user that runs it",
+        advise("run the command, or `shardlift open`, on the server, as the user that runs it"),
     ),
 }
 _RIGHT = "shardlift_right"  # the attribute of a function that has its right

@@ -15,6 +15,7 @@ from shardlift.errors import NotFoundError, UsageError
 from shardlift.store.keys import token_digest
 from shardlift.store.sessions import SessionRow, SessionStore, Whose
 from shardlift.system.clock import Clock
+from shardlift.text.remedy import advise
 
 LINK_S = 600
 SHARE_S = 7 * 86_400
@@ -150,7 +151,7 @@ class Sessions:
         works = row is not None and row.kind in _SESSIONS and (row.kind != "link" or await self._store.remove(digest))
         if row is None or not works:
             raise NotFoundError(
-                "this link is no longer valid", remedy="run `shardlift open` for a new one, or ask its sender"
+                "this link is no longer valid", remedy=advise("run `shardlift open` for a new one, or ask its sender")
             )
         left_s = (row.until - self._clock.now()).total_seconds()
         valid_s = {"link": _SESSION_S, "share": min(_SESSION_S, left_s), "wall": SHARE_S}[row.kind]

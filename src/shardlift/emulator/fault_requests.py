@@ -20,6 +20,7 @@ from shardlift.service.service import Service
 from shardlift.service.tasks.chosen_nodes import one_node
 from shardlift.simulator import faults
 from shardlift.simulator.clusters import SimulatedCluster, SimulatedClusters
+from shardlift.text.remedy import advise
 
 _STATUS = 500
 _BODY_MAX_BYTES = 16_384
@@ -146,7 +147,7 @@ class Faults:
                 f"{cluster.name} runs on real nodes, but only simulated clusters can have faults",
                 field="cluster",
                 value=cluster.id,
-                remedy="create a simulated one with `shardlift cluster create NAME --driver sim --image IMAGE`",
+                remedy=advise("create a simulated one with `shardlift cluster create NAME --driver sim --image IMAGE`"),
             )
         return clusters.get(cluster.id)
 

@@ -21,6 +21,7 @@ from shardlift.images.description import as_table, described, from_archive, imag
 from shardlift.model import Image
 from shardlift.model.values import spelled
 from shardlift.model.values.releases import means, release, similar
+from shardlift.text.remedy import advise
 
 _LOCK_TIMEOUT_S = 30
 _ADDED, _ADDED_PRIORITY = "added.toml", 1000
@@ -114,7 +115,7 @@ class Catalogue:
             f"the catalog has no image {ref!r}",
             field="image",
             value=ref,
-            remedy=f"{hint}`shardlift image list` lists all images",
+            remedy=advise("{}`shardlift image list` lists all images", hint),
         )
 
     def add(self, file: Path, *, description: str | None = None, priority: int = _ADDED_PRIORITY) -> Image:

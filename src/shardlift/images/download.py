@@ -18,6 +18,7 @@ from shardlift.config.settings import load_settings
 from shardlift.errors import DriverError
 from shardlift.model import Image
 from shardlift.system.tls import client_context
+from shardlift.text.remedy import advise
 
 Progress = Callable[[int, int], None]
 """A function that gets the bytes downloaded so far, and all bytes (0 if unknown)."""
@@ -119,6 +120,6 @@ def cause_of(error: BaseException) -> str:
 def _unreachable(image: Image, cause: str) -> DriverError:
     return DriverError(
         f"Shardlift cannot download {image.reference}: {cause}",
-        remedy="check the network and proxy settings, then pull again; or, without a network, set "
-        "SHARDLIFT_IMAGE_CACHE to a directory with the archive, or run `shardlift image add FILE`",
+        remedy="check the network and proxy settings, then pull again; or, without a network, "
+        + advise("set SHARDLIFT_IMAGE_CACHE to a directory with the archive, or run `shardlift image add FILE`"),
     )

@@ -21,7 +21,7 @@ from shardlift.images.archive import digest, unpack, unpacked_bytes
 from shardlift.images.download import Progress, cached, fetch, link_or_copy
 from shardlift.images.extras import Extras
 from shardlift.model import EngineKind, Image, Version
-from shardlift.text.printed import command
+from shardlift.text.remedy import advise
 
 MARKER = ".shardlift-image"
 _LOCK_TIMEOUT_S = 3600
@@ -80,7 +80,7 @@ class ImageStore:
         if not marker:
             raise DriverError(
                 f"the image {image_id} is not unpacked at {path} on this host",
-                remedy="pull the image with `shardlift image pull`",
+                remedy=advise("pull the image with `shardlift image pull`"),
             )
         return UnpackedImage(
             id=image_id,
@@ -98,7 +98,7 @@ class ImageStore:
         if not image.sha256:
             raise DriverError(
                 f"the catalog has no archive for {image.reference}",
-                remedy="download the vendor's archive for Linux, and run `shardlift image add FILE`",
+                remedy=advise("download the vendor's archive for Linux, and run `shardlift image add FILE`"),
             )
         target = self.archive_path(image)
         with self._exclusive(image):
@@ -115,7 +115,7 @@ class ImageStore:
         if zipfile.is_zipfile(archive):
             raise DriverError(
                 f"the archive of {image.reference} is a minimal distribution, and is not suitable for servers",
-                remedy="download the vendor's .tar.gz for Linux, and run `shardlift image add FILE`",
+                remedy=advise("download the vendor's .tar.gz for Linux, and run `shardlift image add FILE`"),
             )
         return archive
 
@@ -152,7 +152,7 @@ class ImageStore:
         if not archive.is_file():
             raise DriverError(
                 f"this host has no archive of {image.reference}",
-                remedy=f"run `{command('shardlift image pull {}', image.reference)}`",
+                remedy=advise("run `shardlift image pull {}`", image.reference),
             )
         _verify(image, archive)
         self._need_room(unpacked_bytes(archive), image)

@@ -189,7 +189,7 @@ class Service:
         found = [one for one in projects if ref in {one.id, one.name}]
         if found := found or [one for one in projects if one.id == ref.lower()]:
             return found[0].id
-        remedy = f"{did_you_mean(ref, [one.name for one in projects])}`shardlift project list` lists all projects"
+        remedy = did_you_mean(ref, [one.name for one in projects]) + advise("`shardlift project list` lists them")
         raise NotFoundError(f"project {ref!r} not found", field="project", value=ref, remedy=remedy)
 
     # images

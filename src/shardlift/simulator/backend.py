@@ -14,6 +14,7 @@ from shardlift.simulator.engine import SimEngine
 from shardlift.simulator.interceptors import Interceptor, NoInterceptor
 from shardlift.simulator.load_balancer import SimulatedLoadBalancer
 from shardlift.simulator.world import World
+from shardlift.text.remedy import advise
 
 
 class SimBackend(Backend):
@@ -54,6 +55,5 @@ class SimBackend(Backend):
         for image in self._images:
             if ref in {image.id, image.reference, image.display_name}:
                 return image
-        raise NotFoundError(
-            f"image {ref!r} not found", field="image", value=ref, remedy="`shardlift image list` lists all images"
-        )
+        remedy = advise("`shardlift image list` lists all images")
+        raise NotFoundError(f"image {ref!r} not found", field="image", value=ref, remedy=remedy)

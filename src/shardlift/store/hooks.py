@@ -18,7 +18,7 @@ from shardlift.store.database import Database, fetch_value
 from shardlift.store.encryption import Encryption, key_ids
 from shardlift.store.store import find_running_task
 from shardlift.store.tables import cluster, setting_change
-from shardlift.text.printed import command
+from shardlift.text.remedy import advise
 
 TRAFFIC = "traffic"
 """The kind of a row in the undo log that names a node which Shardlift took out of its load balancer."""
@@ -51,7 +51,7 @@ class HookStore:
                     f"the traffic hook of cluster {name} cannot be changed while a task is running",
                     field="cluster",
                     value=cluster_id,
-                    remedy=f"wait for the task or abort it; `{command('shardlift task list {}', name)}` shows it",
+                    remedy=advise("wait for the task or abort it; `shardlift task list {}` shows it", name),
                 )
             values: dict[str, Any] = {"traffic_hook": null(), "traffic_hook_sealed": None}
             if hook is not None:

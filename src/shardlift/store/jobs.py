@@ -32,7 +32,7 @@ from shardlift.store.leases import Lease
 from shardlift.store.store import busy, find_running_task, insert_task, require_available_in
 from shardlift.store.tables import job, route, task
 from shardlift.store.turns import ACTIVE_JOB, DUE_JOBS, due_values
-from shardlift.text.printed import command
+from shardlift.text.remedy import advise
 
 _HOP = (task.c.status.label("hop_status"), task.c.aborting.label("hop_aborting"), task.c.fail_message)
 _JOBS = select(job, *_HOP).outerjoin(task, task.c.id == job.c.task_id)
@@ -183,7 +183,7 @@ def occupied(kind: JobKind, cluster_id: str, name: str) -> BusyError:
         f"a multi-hop upgrade of cluster {name} is already in progress",
         field="cluster",
         value=cluster_id,
-        remedy=f"wait for it to finish, or abort it; `{command('shardlift route show {}', name)}` shows it",
+        remedy=advise("wait for it to finish, or abort it; `shardlift route show {}` shows it", name),
     )
 
 

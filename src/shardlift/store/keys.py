@@ -28,6 +28,7 @@ from shardlift.store.hooks import reencrypt_clusters
 from shardlift.store.snapshot_objects import reencrypt_snapshot_objects
 from shardlift.store.store import insert_project
 from shardlift.store.tables import access_key, agency, filter_project, project
+from shardlift.text.remedy import advise
 
 _PROJECT_KEYS_MAX = 50
 _PROJECT_AGENCIES_MAX = 100
@@ -141,14 +142,14 @@ class KeyStore:
                     f"project {project_id!r} not found",
                     field="project",
                     value=project_id,
-                    remedy="`shardlift project list` lists all projects",
+                    remedy=advise("`shardlift project list` lists all projects"),
                 )
             if await _count(connection, access_key, project_id) >= _PROJECT_KEYS_MAX:
                 raise UsageError(
                     f"a project can have at most {_PROJECT_KEYS_MAX} keys",
                     field="project",
                     value=owner,
-                    remedy="revoke an unused one; `shardlift key list` shows when each key was last used",
+                    remedy=advise("revoke an unused one; `shardlift key list` shows when each key was last used"),
                 )
             await self._insert(connection, project_id, new, name, at, administrator=administrator, viewer=viewer)
             return str(owner)
@@ -313,7 +314,7 @@ class KeyStore:
                 f"agency {name!r} not found",
                 field="name",
                 value=name,
-                remedy="`shardlift agency list` lists all agencies",
+                remedy=advise("`shardlift agency list` lists all agencies"),
             )
 
 
@@ -341,5 +342,6 @@ async def _one(connection: AsyncConnection, ak: str, project_id: str | None) -> 
     query = _KEYS.where(access_key.c.ak == ak, *filter_project(access_key, project_id))
     row = (await connection.execute(query)).one_or_none()
     if row is None:
-        raise NotFoundError(f"key {ak!r} not found", field="ak", value=ak, remedy="`shardlift key list` lists all keys")
+        remedy = advise("`shardlift key list` lists all keys")
+        raise NotFoundError(f"key {ak!r} not found", field="ak", value=ak, remedy=remedy)
     return row

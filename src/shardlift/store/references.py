@@ -15,7 +15,8 @@ from shardlift.model.task import NEW_IMAGE
 from shardlift.model.values.names import did_you_mean
 from shardlift.store.database import Database, fetch_column
 from shardlift.store.tables import cluster, filter_project, task
-from shardlift.text.printed import command, named
+from shardlift.text.printed import named
+from shardlift.text.remedy import advise
 
 _START = re.compile(r"[0-9a-f-]{4,36}")  # as in git, fewer characters would often be a slip of the hand
 _SHOWN_MAX, _LOOKED_AT_MAX = 5, 100
@@ -56,9 +57,9 @@ async def task_id_of(database: Database, ref: str, project_id: str | None, *, un
         return next(iter(found))
     if clusters:
         name = clusters[0].name
-        remedy = f"`{command('shardlift status {}', name)}` shows its status"
+        remedy: str = advise("`shardlift status {}` shows its status", name)
         raise NotFoundError(f"cluster {named(name)} has no tasks yet", field="task", value=ref, remedy=remedy)
-    remedy = await suggestion(database, ref, project_id) or "`shardlift task list CLUSTER` lists a cluster's tasks"
+    remedy = await suggestion(database, ref, project_id) or advise("`shardlift task list CLUSTER` lists all tasks")
     raise NotFoundError(f"task or cluster {ref!r} not found", field="task", value=ref, remedy=remedy)
 
 

@@ -33,7 +33,7 @@ from shardlift.store.history import give_space_back
 from shardlift.store.tables import cluster, filter_project, job, node, project, setting_change, step, task
 from shardlift.store.task_reader import TaskReader, whole
 from shardlift.store.turns import ACTIVE_JOB, SPARE, TURNS, turn_time
-from shardlift.text.printed import command
+from shardlift.text.remedy import advise
 
 _TASKS, _NODES = with_text_of(task.c.plan), with_text_of(node.c.roles)
 _KINDS = select(task.c.cluster_id, task.c.kind, task.c.status).where(
@@ -172,7 +172,7 @@ class Store:
             exact = [row for row in rows if row.id == ref.lower()]
             if len(exact or rows) != 1:
                 why = f"cluster {ref!r} not found" if not rows else f"several clusters are named {ref!r}"
-                remedy = "`shardlift cluster list` lists all clusters" if not rows else "use the cluster ID"
+                remedy = advise("`shardlift cluster list` lists all clusters") if not rows else "use the cluster ID"
                 raise NotFoundError(why, field="cluster", value=ref, remedy=remedy)
             return (await _with_nodes(connection, exact or rows))[0]
 
@@ -268,7 +268,7 @@ class Store:
             f"task {task_id!r} not found",
             field="task",
             value=task_id,
-            remedy="`shardlift task list CLUSTER` lists a cluster's tasks",
+            remedy=advise("`shardlift task list CLUSTER` lists a cluster's tasks"),
         )
 
     async def request_retry(self, task_id: str) -> bool:
@@ -415,7 +415,7 @@ def busy(cluster_id: str) -> BusyError:
         "another task is running on this cluster",
         field="cluster",
         value=cluster_id,
-        remedy=f"wait for the task or abort it; `{command('shardlift task list {}', cluster_id)}` shows it",
+        remedy=advise("wait for the task or abort it; `shardlift task list {}` shows it", cluster_id),
     )
 
 
@@ -470,7 +470,7 @@ def require_available(name: str, status: ClusterStatus) -> None:
         f"cluster {name} {'is still being created' if creating else 'is being deleted'}",
         field="cluster",
         value=name,
-        remedy=f"`{command('shardlift cluster show {}', name)}` shows how to {'complete' if creating else 'delete'} it",
+        remedy=advise("`shardlift cluster show {}` shows how to {} it", name, "complete" if creating else "delete"),
     )
 
 
@@ -482,7 +482,7 @@ def require_free(cluster: Cluster) -> None:
             f"cluster {cluster.name} is busy: {cluster.busy_with}",
             field="cluster",
             value=cluster.id,
-            remedy=f"wait for its task or abort it; `{command('shardlift task list {}', cluster.name)}` shows it",
+            remedy=advise("wait for its task or abort it; `shardlift task list {}` shows it", cluster.name),
         )
 
 
@@ -506,7 +506,7 @@ async def _require_idle(connection: AsyncConnection, found: Cluster) -> None:
             f"cluster {found.name} is busy: task {task_id} is running",
             field="cluster",
             value=found.name,
-            remedy=f"wait for the task to finish, or run `{command('shardlift task abort {} --watch', task_id)}`",
+            remedy=advise("wait for the task to finish, or run `shardlift task abort {} --watch`", task_id),
         )
     kinds = set(await connection.scalars(select(job.c.kind).where(job.c.cluster_id == found.id, ACTIVE_JOB)))
     if JobKind.UPGRADE in kinds:
@@ -514,7 +514,7 @@ async def _require_idle(connection: AsyncConnection, found: Cluster) -> None:
             f"cluster {found.name} is busy: an upgrade path is running",
             field="cluster",
             value=found.name,
-            remedy=f"wait for it to finish, or run `{command('shardlift route abort {}', found.name)}`",
+            remedy=advise("wait for it to finish, or run `shardlift route abort {}`", found.name),
         )
 
 

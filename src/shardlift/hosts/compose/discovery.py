@@ -42,8 +42,8 @@ async def discover_project(host: SshHost, requested: ComposeProject) -> ComposeP
             f"no Compose project in {requested.directory} is running on {host.name}",
             field="--compose",
             value=requested.directory,
-            remedy="specify the directory that `docker compose ls` shows, or start the project. Swarm stacks and "
-            "containers from `docker run` are not supported",
+            remedy=advise("specify the directory that `docker compose ls` shows, or start the project. ")
+            + "Swarm stacks and containers from `docker run` are not supported",
         )
     found = zip(running, await on_each(running, lambda one: probe_node(docker, one)), strict=True)
     nodes = [(container, node) for container, node in found if node is not None]

@@ -22,6 +22,7 @@ from shardlift.errors import NotPermittedError, ShardliftError, UsageError
 from shardlift.model import Cluster, Task
 from shardlift.server.auth.callers import limits_of, read_body
 from shardlift.server.auth.limits import ThrottledError
+from shardlift.text.remedy import advise
 
 if TYPE_CHECKING:
     from shardlift.service.service import Service
@@ -152,7 +153,7 @@ async def visitor(request: Request) -> Visitor:
     token = request.cookies.get(cookie_name(request), "")
     person = await service.sessions.find(token) if token else None
     if person is None:
-        raise SignInNeededError("you are not signed in", remedy="run `shardlift open`, or paste a token")
+        raise SignInNeededError("you are not signed in", remedy=advise("run `shardlift open`, or paste a token"))
     wait_s = limits_of(request).keys.take(person.counted)
     if wait_s:
         raise ThrottledError(wait_s, "You have exceeded the rate limit.")

@@ -66,7 +66,7 @@ def validate(request: CreateCluster) -> None:
     total = sum(group.count for group in request.groups)
     kind = kind_of(request.driver)
     if not (most := kind.nodes_max):
-        remedy = "create it manually, then run `shardlift cluster adopt NAME URL`"
+        remedy = advise("create it manually, then run `shardlift cluster adopt NAME URL`")
         raise UsageError(
             "Shardlift cannot create this kind of cluster", field="driver", value=request.driver, remedy=remedy
         )

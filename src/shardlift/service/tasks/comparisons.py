@@ -191,7 +191,7 @@ class Comparisons:
 
 def _read(request: CompareRequest) -> tuple[QueryFile, tuple[Omitted, ...]]:
     if len(request.queries or "") > FILE_BYTES_MAX + SAMPLE_BYTES_MAX:
-        remedy = "keep a few searches of each kind, or pass a slow log to `shardlift compare --queries`"
+        remedy = advise("keep a few searches of each kind, or pass a slow log to `shardlift compare --queries`")
         raise UsageError(f"the queries are larger than {size(FILE_BYTES_MAX)}", field="queries", remedy=remedy)
     file = QueryFile.of(request.queries or "", request.gaps)
     unread = (*request.skipped, *choice.omitted(file.skipped))

@@ -55,7 +55,7 @@ class TaskControl:
         if not any(node.canary for node in task.plan.nodes):
             raise RefusedError(
                 f"task {task.id} has no canary to approve",
-                remedy="no approval is needed; `shardlift upgrade --canary` makes the first node a canary",
+                remedy=advise("no approval is needed; `shardlift upgrade --canary` makes the first node a canary"),
             )
         if not task.approved:
             await self._store.request(task.id, approved=True)

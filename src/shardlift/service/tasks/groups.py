@@ -18,6 +18,7 @@ from shardlift.model.requests import UpgradeRequest
 from shardlift.service.tasks.upgrade_paths import UpgradePaths, permit_job, require_group
 from shardlift.store.jobs import JobStore
 from shardlift.store.store import Store
+from shardlift.text.remedy import advise
 from shardlift.work.checking.reports import CheckReport, HopReport
 
 _AT_ONCE = 4
@@ -138,7 +139,7 @@ class Groups:
         """Return the clusters in their order. Raises the same NotFoundError for a group of another project."""
         jobs = [one for one in await self._jobs.of_group(group_id) if project_id in {None, one.project_id}]
         if not jobs:
-            raise NotFoundError("group not found", remedy="`shardlift route show CLUSTER --json` shows its ID")
+            raise NotFoundError("group not found", remedy=advise("`shardlift route show CLUSTER --json` shows its ID"))
         clusters = {one.id: one for one in (await self._store.clusters(jobs[0].project_id, 1, None))[1]}
         return tuple(Member(clusters[one.cluster_id], one.as_path()) for one in jobs if one.cluster_id in clusters)
 

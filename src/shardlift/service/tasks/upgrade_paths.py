@@ -24,6 +24,7 @@ from shardlift.service.tasks.upgrade_types import require_hands
 from shardlift.store.jobs import JobStore, occupied
 from shardlift.store.store import Store, require_free
 from shardlift.system.clock import Clock
+from shardlift.text.remedy import advise
 from shardlift.work.admission import Admission
 from shardlift.work.checking.check import check_rules
 from shardlift.work.checking.earlier_tasks import with_usual_time
@@ -56,7 +57,7 @@ class UpgradePaths:
         if target.id == cluster.image_id:
             raise RefusedError(
                 f"there is no upgrade path to {target.reference}: cluster {cluster.name} already runs this image",
-                remedy="choose a different image (`shardlift image list`)",
+                remedy=advise("choose a different image (`shardlift image list`)"),
             )
         stops = [self._backend.target(cluster, ref) for ref in via]
         found = find_upgrade_path((cluster.engine, cluster.version), target, self._backend.images(), stops)
@@ -64,8 +65,8 @@ class UpgradePaths:
             through = f" through {', '.join(via)}" if via else ""
             raise RefusedError(
                 f"there is no upgrade path from {cluster.engine} {cluster.version} to {target.reference}{through}",
-                remedy="`shardlift docs paths#allowed-hops` lists the supported hops; `shardlift image add` adds a "
-                "release that is not in the catalog",
+                remedy=advise("`shardlift docs paths#allowed-hops` lists the supported hops; ")
+                + advise("`shardlift image add` adds a release that is not in the catalog"),
             )
         return found
 
@@ -229,7 +230,7 @@ class UpgradePaths:
                 f"cluster {cluster.name} has no upgrade path",
                 field="cluster",
                 value=cluster.id,
-                remedy="`shardlift upgrade CLUSTER --to IMAGE` offers one when the target needs more than one upgrade",
+                remedy=advise("`shardlift upgrade CLUSTER --to IMAGE` offers one if the target needs several hops"),
             )
         return upgrade_paths[0].as_path()
 
@@ -264,7 +265,7 @@ class UpgradePaths:
         if upgrade_path.status is not UpgradePathStatus.RUNNING:
             raise RefusedError(
                 f"the upgrade path of cluster {cluster.name} has ended: {upgrade_path.status}",
-                remedy="run `shardlift upgrade CLUSTER --to IMAGE` to start a new one",
+                remedy=advise("run `shardlift upgrade CLUSTER --to IMAGE` to start a new one"),
             )
         return upgrade_path
 
