@@ -74,10 +74,7 @@ class TrafficHook:
         if self.kind is HookKind.HAPROXY:
             return f"{self.socket}, backend {', '.join(self.backends)}"
         parts = urlsplit(self.url)
-        host = parts.hostname or ""
-        shown = f"[{host}]" if ":" in host else host
-        port = f":{parts.port}" if parts.port else ""
-        return f"{self.method} {parts.scheme}://{shown}{port}/..."
+        return f"{self.method} {parts.scheme}://{parts.netloc.rpartition('@')[2].lower()}/..."
 
     def document(self) -> dict[str, object]:
         """Return the hook as JSON-ready data without secrets: only host and port of a URL, only names of headers."""

@@ -361,10 +361,6 @@ class Service:
         else:
             with self.activities.recording(cluster.id):
                 report = await check_intent(self.backend, self.clock, cluster, image, intent)
-        if report.needs_downtime:
-            policy = replace(request.policy, downtime=True, canary=False)
-            restart = replace(request, policy=policy, strategy=None, batch_size=1, rehearse=False)
-            report = replace(report, with_downtime=await self.check(restart, project_id, snapshot=snapshot))
         return await self.upgrade_paths.after_snapshot(cluster, report) if snapshot else report
 
     @needs(Right.RUN_TASKS)

@@ -188,7 +188,8 @@ class UpgradePaths:
     async def after_snapshot(self, cluster: Cluster, check: CheckReport) -> CheckReport:
         """Return the check of an upgrade that takes a snapshot first: blocked, if it could not."""
         found = await self._snapshot_findings(cluster)
-        return replace(check, findings=(*check.findings, *found), plan=None) if found else check
+        restart = check.with_downtime and await self.after_snapshot(cluster, check.with_downtime)
+        return replace(check, findings=(*check.findings, *found), plan=None, with_downtime=restart) if found else check
 
     async def _snapshot_findings(self, cluster: Cluster) -> tuple[Finding, ...]:
         """Return what would keep a path from taking its snapshot. Its turn may come at night, when nobody looks."""

@@ -22,6 +22,7 @@ from shardlift.model import (
     Observation,
     Plan,
     Severity,
+    Strategy,
     TaskKind,
 )
 from shardlift.model.requests import Intent
@@ -52,7 +53,12 @@ def require_checkable(cluster: Cluster) -> None:
 
 async def check_intent(backend: Backend, clock: Clock, cluster: Cluster, image: Image, intent: Intent) -> CheckReport:
     """Check what a request intends. Changes nothing. Raises RefusedError if the cluster does not answer."""
-    return (await check_rules(backend, clock, cluster, image, intent))[0]
+    report, _ = await check_rules(backend, clock, cluster, image, intent)
+    if intent.kind is not TaskKind.UPGRADING or not report.needs_downtime:
+        return report
+    policy = replace(intent.policy, downtime=True, canary=False)
+    restart = replace(intent, policy=policy, strategy=Strategy.IN_PLACE, batch_size=1, rehearse=False)
+    return replace(report, with_downtime=(await check_rules(backend, clock, cluster, image, restart))[0])
 
 
 async def check_before_hosts(
