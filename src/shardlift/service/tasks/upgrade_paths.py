@@ -231,7 +231,7 @@ class UpgradePaths:
                 f"cluster {cluster.name} has no upgrade path",
                 field="cluster",
                 value=cluster.id,
-                remedy=advise("`shardlift upgrade CLUSTER --to IMAGE` offers one if the target needs several hops"),
+                remedy=advise("for a target that needs several hops, run `shardlift upgrade CLUSTER --to IMAGE`"),
             )
         return upgrade_paths[0].as_path()
 
