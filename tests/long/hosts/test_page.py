@@ -39,7 +39,7 @@ def test_an_upgrade_over_ssh_by_clicks(
         expect(page.locator("#ca")).to_have_value(re.compile("BEGIN"))
         press(page, "Check this cluster")
         see("books can be upgraded to OpenSearch")
-        page.get_by_label("over SSH").check()
+        page.get_by_label("Manage the hosts over SSH").check()
         page.get_by_label("SSH user").fill("ops")
         press(page, "Add this cluster")
         see("books is healthy")
