@@ -11,6 +11,7 @@ import ctypes
 import os
 import shutil
 import socket
+import subprocess
 import sys
 from collections import Counter
 from collections.abc import Callable, Iterator
@@ -110,6 +111,18 @@ def ipv6() -> None:
         socket.create_server(("::1", 0), family=socket.AF_INET6).close()
     except OSError:
         _missing("IPv6 on loopback", "sudo sysctl net.ipv6.conf.lo.disable_ipv6=0")
+
+
+def mount_namespace() -> tuple[str, ...]:
+    """Return the prefix that runs a command as root in a private mount namespace.
+
+    The kernel denies this to an ordinary user in a chroot. Most containers and some AppArmor policies deny it too.
+    """
+    __tracebackhide__ = True
+    prefix = ("unshare", "--mount", *(["--map-root-user"] if os.geteuid() else []))
+    if subprocess.run((*prefix, "true"), capture_output=True, check=False).returncode:
+        _missing("a mount namespace", "run it as root, with CAP_SYS_ADMIN")
+    return prefix
 
 
 def java(reference: str) -> Jvm:

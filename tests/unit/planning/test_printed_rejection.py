@@ -12,6 +12,7 @@ import pytest
 from shardlift.planning.advice.by_hand import upgrade_commands
 from shardlift.planning.advice.by_hand_back import rejection_instruction
 from shardlift.releases.data_entries import DATA_ENTRIES
+from tests.support import needs
 from tests.unit.planning.test_rejection_advice import CANARY, NEW, OLD
 
 STUBS = {
@@ -42,7 +43,7 @@ class Host:
         for directory in ("/etc/opensearch", "/var/cache"):
             line = line.replace(directory, f"{self.root}{directory}")
         environment = {"PATH": f"{self.root}/bin:{os.environ['PATH']}"}
-        argv = ("unshare", "--mount", *(["--map-root-user"] if os.geteuid() else []), "bash", "-ec", line)
+        argv = (*needs.mount_namespace(), "bash", "-ec", line)
         return subprocess.run(
             argv, cwd=self.root, env=environment, capture_output=True, text=True, timeout=60, check=False
         )
