@@ -8,13 +8,14 @@ from __future__ import annotations
 import asyncio
 import sqlite3
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, closing
+from contextlib import asynccontextmanager, closing, suppress
 from pathlib import Path
 
 import pytest
 
 from shardlift.background.loops import working
 from shardlift.config.settings import Settings
+from shardlift.errors import NotFoundError
 from shardlift.model import (
     ALLOCATION_ENABLE,
     EXCLUDE_NAME,
@@ -56,8 +57,17 @@ async def continued(service: Service, *names: str) -> AsyncIterator[None]:
     for cluster in (await service.clusters()).items:
         if cluster.name not in names:
             await service.store.remove_cluster(cluster.id)
-    async with working(service), asyncio.timeout(240):
-        yield
+    try:
+        async with working(service), asyncio.timeout(240):
+            yield
+    except TimeoutError as error:  # the log omits waits and failed sub-steps
+        for name in names:
+            cluster = await service.cluster(name)
+            for task in (await service.tasks(cluster.id)).items:
+                error.add_note(f"{name}: {task.status} task, {task.fail_message or task.waiting_for}")
+            with suppress(NotFoundError):
+                error.add_note(f"{name}: its path waits for {(await _path(service, name)).waiting_for}")
+        raise
 
 
 async def _runs(service: Service, name: str, image: str) -> None:
