@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from typing import Any
 
 from sqlalchemy import Executable, Row
@@ -63,18 +63,15 @@ class Database(ABC):
 
         Writes of this process end the wait at once. For those of others, we look at the mark with growing pauses.
         """
-        pause_s, left_s = _POLL_FIRST_S, timeout_s
-        mark = self.mark()
-        while mark == seen and left_s > 0:
-            wait_s = min(pause_s, left_s)
-            try:
-                async with asyncio.timeout(wait_s), self._changed:
-                    await self._changed.wait()
-            except TimeoutError:
-                left_s -= wait_s
-                pause_s = min(pause_s * 2, _POLL_LAST_S)
-            mark = self.mark()
-        return mark
+        pause_s = _POLL_FIRST_S
+        with suppress(TimeoutError):
+            async with asyncio.timeout(timeout_s):  # one deadline, because a wakeup may come without a change
+                while self.mark() == seen:
+                    with suppress(TimeoutError):
+                        async with asyncio.timeout(pause_s), self._changed:
+                            await self._changed.wait()
+                    pause_s = min(pause_s * 2, _POLL_LAST_S)
+        return self.mark()
 
     async def _wake(self) -> None:
         """End the waits of this process."""

@@ -82,6 +82,25 @@ async def test_waiting_readers_are_woken_by_a_change(lab: Lab) -> None:
     assert (await lab.task(task)).revision == task.revision + 1
 
 
+@pytest.mark.parametrize("disturbance", ["empty write", "shorter wait"])
+async def test_a_wait_times_out_although_it_is_woken_without_a_change(disturbance: str, tmp_path: Path) -> None:
+    """Otherwise the runner never begins work that is due at a certain time.
+
+    Since Python 3.13, a waiter that times out wakes another one.
+    """
+    async with open_database(tmp_path / "shardlift.db") as database:
+        mark = database.mark()
+        waiting = asyncio.create_task(database.wait_change(mark, 0.3))
+        async with asyncio.timeout(20):
+            while not waiting.done():
+                if disturbance == "shorter wait":
+                    await database.wait_change(mark, 0.001)
+                else:
+                    async with database.write():
+                        pass
+        assert await waiting == mark
+
+
 async def test_a_task_of_an_earlier_version_shows_why_it_waits(lab: Lab) -> None:
     """Earlier versions stored a text instead of data. test_earlier_calls.py has the texts that name a kind."""
     old = "it waits for something that no later release knows"
