@@ -8,6 +8,7 @@ import json
 import os
 import shutil
 import signal
+import sys
 import tempfile
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from pathlib import Path
@@ -25,7 +26,14 @@ if TYPE_CHECKING:
     from tests.support.api.api_world import World
     from tests.support.clusters.worlds import Lab
 
-pytest_plugins = ("tests.support.needs",)  # skips what this machine cannot run, and says so at the end
+pytest_plugins = (
+    "tests.support.cpu_time",  # --cpu-times lists the most expensive tests
+    "tests.support.needs",  # skips what this machine cannot run, and says so at the end
+)
+
+# Many containers disable the bytecode cache. Each run, and each process that a test starts, would compile all modules.
+os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
+sys.dont_write_bytecode = False
 
 # Simulated upgrades make many short-lived objects, and rarer collections make them a fifteenth faster.
 gc.freeze()
