@@ -77,10 +77,16 @@ deb_refresh() { patient apt-get update -o Acquire::Retries=1 -o Acquire::http::T
 
 list_apt_sources() { apt-cache madison "$package" | awk '{ print $5 }' | sort -u; }
 
-list_apt_errors() { printf '%s\n' "$1" | grep -E '^(W|E|Err)' | grep -F "$2"; } # OUTPUT URLS
+# Only apt's closing summary tells which sources failed. It exits with 0 after a network error, prints `Err:` for each
+# optional file or compression that a healthy source lacks, and warns about a signing key that still works.
+list_apt_errors() { printf '%s\n' "$1" | grep -E '^(E:|W: Failed to fetch)' | grep -F "$2"; } # OUTPUT URLS
 
 deb_source_errors() { # OUTPUT of `refresh`. If no source has the package yet, any source could be the broken one.
-    list_apt_errors "$1" "$(list_apt_sources | grep . || echo :)"
+    local urls errors
+    urls=$(list_apt_sources | grep . || echo :)
+    errors=$(list_apt_errors "$1" "$urls") || return
+    printf '%s\n' "$1" | grep -E '^W: (GPG error|.*signature verification)' | grep -F "$urls" # has the missing key
+    printf '%s\n' "$errors"
 }
 
 deb_offered() { # OUTPUT of `refresh`: skip the sources that failed, whose old index apt still has

@@ -1,0 +1,86 @@
+"""The host agent tells an outage of an apt repository from the errors and warnings that a healthy one causes.
+
+The outputs are those of `apt-get update` 2.6.1 and 3.0.4, without repeated lines.
+"""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.support.hosts.agent_shell import agent_shell
+
+FILE, HTTP = "file:/srv/flat", "http://127.0.0.1:8099/flat"
+NO_KEY = (
+    "The following signatures couldn't be verified because the public key is not available: NO_PUBKEY 7EF8122CD01602FD"
+)
+NO_KEY_3 = (
+    "Sub-process /usr/bin/sqv returned an error code (1), error message is: Missing key"
+    " B644BA7A819521ACD40369FF7EF8122CD01602FD, which is needed to verify signature."
+)
+OLD_INDEX = "Some index files failed to download. They have been ignored, or old ones used instead."
+HEALTHY = {
+    "apt 3, no translations": f"""Get:3 {FILE} ./ Packages
+Err:4 {FILE} ./ Translation-en
+  File not found - /srv/flat/./en.xz (2: No such file or directory)
+Ign:4 {FILE} ./ Translation-en""",
+    "apt 2, uncompressed index": f"""Err:3 {HTTP} ./ Packages
+  404  File not found [IP: 127.0.0.1 8099]
+Get:3 {HTTP} ./ Packages [95 B]""",
+    "apt 2, key from apt-key": f"W: {HTTP}/./InRelease: Key is stored in legacy trusted.gpg keyring"
+    " (/etc/apt/trusted.gpg), see the DEPRECATION section in apt-key(8) for details.",
+    "apt 2, trusted=yes": f"W: GPG error: {FILE} ./ InRelease: {NO_KEY}",
+    "apt 3, trusted=yes": f"W: OpenPGP signature verification failed: {FILE} ./ InRelease: {NO_KEY_3}",
+}
+BROKEN = {
+    "apt 2, directory removed": (
+        f"""Err:3 {FILE} ./ Packages
+  File not found - /srv/flat/./Packages (2: No such file or directory)
+E: Failed to fetch {FILE}/./Packages  File not found - /srv/flat/./Packages (2: No such file or directory)
+E: {OLD_INDEX}""",
+        f"cannot reach its package repository: Failed to fetch {FILE}/./Packages",
+    ),
+    "apt 3, server down and exit code 0": (
+        f"""Err:1 {HTTP} ./ InRelease
+  Could not connect to 127.0.0.1:8099 (127.0.0.1). - connect (111: Connection refused)
+W: Failed to fetch {HTTP}/./InRelease  Unable to connect to 127.0.0.1:8099:
+W: {OLD_INDEX}""",
+        f"cannot reach its package repository: Failed to fetch {HTTP}/./InRelease",
+    ),
+    "apt 2, unknown key": (
+        f"W: GPG error: {FILE} ./ InRelease: {NO_KEY}\nE: The repository '{FILE} ./ InRelease' is not signed.",
+        "does not trust the signature of its package repository: NO_PUBKEY 7EF8122CD01602FD",
+    ),
+    "apt 3, unknown key": (
+        (
+            f"W: OpenPGP signature verification failed: {FILE} ./ InRelease: {NO_KEY_3}\n"
+            f"E: The repository '{FILE} ./ InRelease' is not signed."
+        ),
+        "Missing key B644BA7A819521ACD40369FF7EF8122CD01602FD",
+    ),
+}
+
+
+def inspect(output: str) -> tuple[str, str]:
+    """Return the versions that count as available after `apt-get update` printed `output`, and the problem."""
+    with agent_shell() as host:
+        host.write("update", f"{output}\n")
+        host.program("apt-get", 'cat "$HOST/update"')
+        host.program("apt-cache", f"echo 'opensearch |      3.4.0 | {FILE if FILE in output else HTTP} ./ Packages'")
+        printed = host.run(
+            'format=deb package=opensearch; deb_refresh; echo $(offered "$output"); source_problem "$output"'
+        )
+    versions, _, problem = printed.partition("\n")
+    return versions, problem
+
+
+@pytest.mark.parametrize("case", HEALTHY)
+def test_a_healthy_repository_provides_its_versions(case: str) -> None:
+    assert inspect(HEALTHY[case]) == ("3.4.0", "")
+
+
+@pytest.mark.parametrize("case", BROKEN)
+def test_a_broken_repository_provides_nothing_although_apt_keeps_its_old_index(case: str) -> None:
+    output, cause = BROKEN[case]
+    versions, problem = inspect(output)
+    assert not versions
+    assert cause in problem
