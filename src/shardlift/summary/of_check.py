@@ -20,7 +20,7 @@ from shardlift.summary.facts import last_snapshot
 from shardlift.summary.way_back import way_back
 from shardlift.summary.wording import count, joined, message, release, sentence, some, text
 from shardlift.text.printed import command
-from shardlift.text.readable import folded
+from shardlift.text.readable import folded, merge_repeats
 from shardlift.work.checking.reports import CheckReport
 
 _NOT_DEAD = "dead_node_is_down"  # a warning that the verdict has
@@ -164,7 +164,8 @@ def _with_repairs(
 
 def sorted_out(cluster: Cluster, findings: Iterable[Finding]) -> tuple[list[Found], list[Found], list[Found]]:
     """Return what blocks, what a person must mind on the hosts, and what is good to know. Equal findings are one."""
-    found = folded(({**one.as_dict(), "tag": one.tag or ""} for one in findings), "`shardlift check --json`")
+    tagged = ({**one.as_dict(), "tag": one.tag or ""} for one in findings)
+    found = merge_repeats(folded(tagged, "`shardlift check --json`"))
     by_hand = not cluster.driver or kind_of(cluster.driver).by_hand  # otherwise Shardlift minds these things
     warnings = [one for one in found if one["severity"] == Severity.WARN]
     to_mind = [one for one in warnings if by_hand and one["tag"] == FindingTag.NODE_WOULD_NOT_START]

@@ -90,3 +90,31 @@ def _as_one(group: list[Mapping[str, Any]], others: str) -> Mapping[str, Any]:
         if any(found[part] != first[part] for found in group):
             one[part] = f"for {first['subject']}: {first[part]} (see {others} for the others)"
     return one
+
+
+def merge_repeats(findings: Iterable[Mapping[str, Any]]) -> list[Mapping[str, Any]]:
+    """Merge the findings that differ only in subject and evidence, for display. All evidence is kept.
+
+    Call `folded` first, which limits their number.
+    """
+    groups: dict[tuple[str, ...], list[Mapping[str, Any]]] = defaultdict(list)
+    for found in findings:
+        groups[found["rule"], found["severity"], found["reason"], found["remedy"]].append(found)
+    return [
+        {**group[0], "subject": _list_subjects(group), "evidence": _list_evidence(group)} for group in groups.values()
+    ]
+
+
+def _list_subjects(group: Iterable[Mapping[str, Any]]) -> str:
+    return ", ".join(dict.fromkeys(found["subject"] for found in group))
+
+
+def _list_evidence(group: Sequence[Mapping[str, Any]]) -> str:
+    """Return each distinct evidence once, after its subjects unless it applies to all of them."""
+    by_evidence: dict[str, list[Mapping[str, Any]]] = defaultdict(list)
+    for found in group:
+        if found["evidence"]:
+            by_evidence[found["evidence"]].append(found)
+    everyone = _list_subjects(group)
+    subjects = {evidence: _list_subjects(same) for evidence, same in by_evidence.items()}
+    return "; ".join(evidence if names == everyone else f"{names}: {evidence}" for evidence, names in subjects.items())

@@ -10,7 +10,7 @@ from shardlift.cli.display.findings import add_findings
 from shardlift.cli.display.layout import Sheet
 from shardlift.cli.display.output import stdout
 from shardlift.model import Finding
-from shardlift.summary.of_check import verdict
+from shardlift.summary.of_check import to_know, verdict
 from tests.remedies.reading import commands, ways
 from tests.support.clusters.samples import IMAGE, make_cluster
 
@@ -46,6 +46,26 @@ def test_equal_findings_are_printed_once_and_hide_no_other(capsys) -> None:
         "✗ disk_watermarks fails  [disk_watermarks]",
     ]
     assert lines[-3:] == ["    n0, n1, n2, n3, n4 and 495 more", "    Evidence: seen", "    Free the disk"]
+
+
+@pytest.mark.parametrize(
+    ("evidence", "merged"),
+    [
+        ([("h1", "80 s"), ("h2", "82 s"), ("h3", "80 s")], ("h1, h2, h3", "h1, h3: 80 s; h2: 82 s")),
+        ([("h1", "80 s"), ("h2", "80 s")], ("h1, h2", "80 s")),
+        ([("h1, h2", "line 3"), ("h1, h2", "line 9")], ("h1, h2", "line 3; line 9")),
+    ],
+)
+def test_a_warning_about_a_few_hosts_is_shown_once_with_all_evidence(capsys, evidence, merged) -> None:
+    findings = [found("target_starts", host) | {"severity": "warn", "evidence": seen} for host, seen in evidence]
+    print_findings(findings)
+    assert capsys.readouterr().out.splitlines()[1:] == [
+        f"    {merged[0]}",
+        f"    Evidence: {merged[1]}",
+        "    Free the disk",
+    ]
+    ((_, on_the_page),) = to_know(make_cluster("p1", IMAGE, "logs"), map(Finding.from_dict, findings))
+    assert (on_the_page["subject"], on_the_page["evidence"]) == merged
 
 
 def test_a_few_keep_their_own_remedies(capsys) -> None:

@@ -10,7 +10,7 @@ from rich.text import Text
 
 from shardlift.cli.display.layout import Sheet, parts_to_copy
 from shardlift.text.printed import printable
-from shardlift.text.readable import folded
+from shardlift.text.readable import folded, merge_repeats
 from shardlift.text.remedy import split_at_commands
 
 _INDENT = 4
@@ -27,7 +27,7 @@ def add_findings(
     def state(found: Mapping[str, str]) -> str:
         return "needs_operator" if found["severity"] == "warn" and found["rule"] in to_mind else found["severity"]
 
-    for found in sorted(folded(findings), key=state):  # block, needs_operator, warn
+    for found in sorted(merge_repeats(folded(findings)), key=state):  # block, needs_operator, warn
         _title(sheet.blank(), state(found), _capital(found["reason"], found["subject"]), printable(found["rule"]))
         if found["subject"] != cluster:
             sheet.text(found["subject"], indent=_INDENT)
