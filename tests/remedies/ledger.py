@@ -95,6 +95,9 @@ LEDGER: dict[str, Tried | Untried] = {
         "long/hosts/test_faults.py::test_a_stranger_finishes_the_node_while_shardlift_is_lost",
         but="the upgrade mode, which needs x-pack-ml",
     ),
+    "rejection._find_closed_index_obstacle": Tried(
+        1, "long/engines/test_rejection_closed_index.py::test_a_rejection_deletes_no_copy_of_a_closed_index"
+    ),
     "reindexing._UNFOLLOW": Untried(4, _MODULE.format("x-pack-ccr")),
     "rebuild_index._begun": Tried(1, _REBUILD),
     "reindexing._content": Tried(2, but="a name that is too long"),

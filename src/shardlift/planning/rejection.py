@@ -6,7 +6,7 @@ that the cluster needs. The cluster accepts it only while it has other nodes tha
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass, replace
 from datetime import datetime
 
@@ -24,11 +24,13 @@ from shardlift.model import (
     Task,
     TaskKind,
     TaskStatus,
+    Version,
 )
-from shardlift.planning.roles import eligible
+from shardlift.planning.roles import eligible, holds_data
 from shardlift.planning.safety import shard_names
-from shardlift.text.printed import named
+from shardlift.text.printed import named, request
 from shardlift.text.readable import counted, some
+from shardlift.text.remedy import advise
 
 GO_ON = "approve the canary and finish the upgrade, or restore a snapshot into a new cluster"
 
@@ -43,29 +45,46 @@ class Obstacle:
 
 @dataclass(frozen=True, slots=True)
 class Surroundings:
-    """What the cluster says of itself. The canary need not be a member: it may have crashed."""
+    """What the cluster says of itself. The canary need not be a member: it may have crashed.
+
+    `closed`: the names of the closed indices.
+    """
 
     members: Collection[NodeSeen]
     shards: Collection[ShardCopy]
     health: Health
+    closed: Collection[str] = ()
 
 
 def obstacle(cluster: Cluster, canary: str, old: Image, new_version: str, seen: Surroundings) -> Obstacle | None:
     """Return the first reason against the return of the canary to the image `old`. None if there is none."""
     others = [member for member in seen.members if member.name != canary]
-    return _newer(others, old, new_version) or _away(cluster, canary, others) or _needed(canary, seen)
+    return (
+        find_version_obstacle(others, old.engine, old.version, new_version)
+        or _away(cluster, canary, others)
+        or _needed(canary, seen)
+        or _find_closed_index_obstacle(cluster, canary, seen)
+    )
 
 
-def _newer(others: Collection[NodeSeen], old: Image, new_version: str) -> Obstacle | None:
-    release = old.engine is EngineKind.OPENSEARCH, old.version
+def find_version_obstacle(
+    others: Collection[NodeSeen], engine: EngineKind, version: Version, new_version: str
+) -> Obstacle | None:
+    """Return why the versions of the other nodes rule out reverting the canary to this release, or None."""
+    release = engine is EngineKind.OPENSEARCH, version
     if upgraded := [one.name for one in others if one.release > release and str(one.version) == new_version]:
         return Obstacle(f"{new_version} is also running on {some(upgraded)}, which cannot be reverted", GO_ON)
     # A new index gets the version of the oldest data node, and no older node can join then.
     if all(one.release > release for one in others if one.holds_data):
         return Obstacle(
-            f"no other data node is as old as {old.reference}, so the cluster may not let the canary rejoin", GO_ON
+            f"no other data node is as old as {engine}:{version}, so the cluster may not let the canary rejoin", GO_ON
         )
     return None
+
+
+def list_unrouted(closed: Iterable[str], shards: Iterable[ShardCopy]) -> list[str]:
+    """Return the indices that were closed before Elasticsearch 7.2. No API shows which nodes store their shards."""
+    return sorted({*closed} - {copy.index for copy in shards})
 
 
 def _away(cluster: Cluster, canary: str, others: Collection[NodeSeen]) -> Obstacle | None:
@@ -92,6 +111,18 @@ def _needed(canary: str, seen: Surroundings) -> Obstacle | None:
             "find out why a primary is missing with GET _cluster/allocation/explain, and recover it",
         )
     return None
+
+
+def _find_closed_index_obstacle(cluster: Cluster, canary: str, seen: Surroundings) -> Obstacle | None:
+    member = next((one for one in seen.members if one.name == canary), None)
+    unrouted = list_unrouted(seen.closed, seen.shards)
+    if not unrouted or not holds_data(cluster.node(canary), member):
+        return None
+    more = f" or of {counted(len(unrouted) - 1, 'other closed index', 'other closed indices')}" if unrouted[1:] else ""
+    return Obstacle(
+        f"its disk may have the only copy of the closed index {named(unrouted[0])}{more}",
+        advise("open the index with {}, then try again; or {}", request("POST {}/_open", unrouted[0]), GO_ON),
+    )
 
 
 def cannot_bootstrap(seen: Observation, canary: str) -> bool:

@@ -7,6 +7,8 @@ from enum import Enum, auto
 
 from shardlift.model import Finding, Forecast, Strategy
 from shardlift.model.finding import FindingTag
+from shardlift.planning.plan.canary import list_closed_at_risk
+from shardlift.planning.rejection import find_version_obstacle
 from shardlift.planning.rules.rule_input import RuleInput
 
 
@@ -31,5 +33,15 @@ def first_way_back(asked: RuleInput, findings: Collection[Finding], forecast: Fo
     first &= asked.strategy is not Strategy.SURGE  # its spare node runs the new version before the canary does
     if not (asked.canary and first and forecast is not None):
         return WayBack.SNAPSHOT
+    if not _can_revert(asked, forecast.nodes[0].name):
+        return WayBack.SNAPSHOT
     lacking = {one.subject for one in findings if one.tag is FindingTag.NO_OLD_PACKAGE}
     return WayBack.NO_OLD_PACKAGE if forecast.nodes[0].name in lacking else WayBack.REJECT
+
+
+def _can_revert(asked: RuleInput, canary: str) -> bool:
+    """Return whether the observed cluster would allow a rejection of this canary."""
+    member, others = asked.seen.node(canary), [one for one in asked.seen.nodes if one.name != canary]
+    if member is None or list_closed_at_risk(canary, asked):
+        return False
+    return find_version_obstacle(others, member.engine, member.version, str(asked.image.version)) is None

@@ -294,9 +294,11 @@ class _Teller:
         missing = str(evidence.get("missing_replicas", ""))
         if missing:
             detail = text("{} {}", detail, sentence(missing))
-        why = "Approve or reject the canary" + " soon, because replicas are missing" * bool(missing)
+        can_reject = self.task.waits is not None and WaitAction.REJECT in self.task.waits.actions and empty
+        why = "Approve or reject the canary" if can_reject else "Approve the canary"
+        why += " soon, because replicas are missing" * bool(missing)
         actions = [approve]
-        if self.task.waits is not None and WaitAction.REJECT in self.task.waits.actions and empty:
+        if can_reject:
             actions.append(self._action(ActionKind.REJECT, text("Reject {}", one)))
             detail = text("{} Rejecting it reverts it to its old version, and ends the upgrade.", detail)
         return self._summary(said, detail, third, *actions, act="Yes", why=why)

@@ -197,6 +197,45 @@ async def test_each_refusal_has_its_reason_and_changes_nothing(lab: Lab, monkeyp
     await refused("it has already been approved")
 
 
+async def test_a_half_upgraded_cluster_is_not_offered_a_rejection(lab: Lab) -> None:
+    *old, new = lab.cluster.nodes
+    upgraded = lab.world.nodes[new.name]
+    upgraded.version, upgraded.image_id = NEW.version, NEW.id
+    await lab.service.store.replace_cluster(replace(lab.cluster, nodes=(*old, replace(new, image_id=NEW.id))))
+    task = await waiting(lab)
+    assert task.waits.actions == (WaitAction.APPROVE,)
+    with pytest.raises(RefusedError):
+        await lab.service.reject(task.id)
+
+
+@pytest.mark.parametrize("change", ["a node is upgraded by hand", "the canary gets a shard"])
+async def test_the_offer_to_reject_follows_the_cluster(lab: Lab, change: str) -> None:
+    task = await waiting(lab)
+    assert WaitAction.REJECT in task.waits.actions
+    if change == "a node is upgraded by hand":
+        lab.world.nodes[task.total[1]].version = NEW.version
+    else:
+        lab.world.put_cluster_setting("persistent", EXCLUDE_NAME, None)
+        lab.world.create_index(IndexSpec("everywhere", 1, 2))
+        lab.world.put_index_setting("everywhere", "index.routing.allocation.require._name", task.total[0])
+        await lab.clock.sleep(600)
+    async with lab.driven():
+        await lab.clock.sleep(60)
+        assert (await lab.task(task)).waits.actions == (WaitAction.APPROVE,)
+
+
+async def test_a_canary_is_not_emptied_while_a_closed_index_may_be_on_its_disk(lab: Lab) -> None:
+    """An index that was closed before Elasticsearch 7.2 is missing from the routing table, and is never evacuated."""
+    task = await waiting(lab)
+    lab.world.indices["shut"] = replace(lab.world.indices["index-0"], name="shut", closed=True)
+    with pytest.raises(RefusedError, match="closed index shut") as refused:
+        await lab.service.reject(task.id)
+    assert "POST shut/_open" in refused.value.remedy
+    del lab.world.indices["shut"]
+    lab.world.indices["index-0"].closed = True  # a newer release keeps it in the routing table
+    await lab.service.reject(task.id)
+
+
 async def test_it_waits_before_the_stop_while_a_master_is_away(lab: Lab) -> None:
     task = await waiting(lab)
     canary, other = (lab.world.nodes[name] for name in task.total[:2])

@@ -41,6 +41,7 @@ from tests.support.clusters.observations import (
     NEW,
     OLD,
     copy,
+    index,
     member,
     rule_input,
     rules_of,
@@ -202,6 +203,15 @@ def stages(asked: RuleInput) -> list[str]:
     plan, forecast, findings = plan_and_forecast(asked)
     facts = way_back(asked.cluster, [CheckReport.of(asked, findings, plan, forecast)], NOW, snapshot=False)
     return [fact.answer for fact in facts]
+
+
+def test_a_check_promises_no_rejection_that_would_be_refused() -> None:
+    closed = rule_input(Strategy.IN_PLACE, canary=True, indices=(index(), index("shut", closed=True)))
+    plan, _, _ = plan_and_forecast(closed)
+    assert (stages(closed), ["shut" in warning for warning in plan.warnings]) == (["No snapshot"], [True])
+
+    nodes = [member(name, "2.19.4" if name == plan.canary.name else "2.19.5") for name in NAMES]
+    assert stages(rule_input(canary=True, nodes=tuple(nodes))) == ["No snapshot"], "no other node is as old"
 
 
 def test_a_check_promises_only_the_ways_back_that_exist() -> None:

@@ -156,11 +156,13 @@ def test_a_canary_is_in_no_hurry_unless_replicas_are_missing() -> None:
     nodes = tuple((replace(node, canary=node.name == ONE),) for node in one.task.plan.nodes)
     one = replace(one, task=replace(one.task, plan=replace(one.task.plan, batches=nodes)))
 
-    def waits(**evidence: str):
-        asked = Wait(WaitKind.APPROVAL, "approval", {"task_id": "t", **evidence})
+    def waits(*, can_return: bool = True, **evidence: str):
+        evidence = {"task_id": "t", "copies_held": 0, "can_return": can_return, **evidence}
+        asked = Wait(WaitKind.APPROVAL, "approval", evidence)
         return summary(with_row(one, SubStep.CLUSTER_REJOIN, progress=asked.as_progress()))
 
     assert plain(waits().facts[0].why) == "Approve or reject the canary"
+    assert plain(waits(can_return=False).facts[0].why) == "Approve the canary"
     found = waits(missing_replicas="2 replicas are unassigned")
     assert plain(found.facts[0].why) == "Approve or reject the canary soon, because replicas are missing"
     assert "2 replicas are unassigned" in found.detail

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from shardlift.engine.protocol import Engine
 from shardlift.model import Cluster, Image
+from shardlift.model.restore import NameKind
 from shardlift.planning.rejection import Obstacle, Surroundings, obstacle
 
 
@@ -11,5 +12,6 @@ async def present_obstacle(
     engine: Engine, cluster: Cluster, canary: str, old: Image, new_version: str
 ) -> Obstacle | None:
     """Ask the cluster, and return `obstacle`. Raises EngineError."""
-    seen = Surroundings(await engine.nodes(), await engine.shards(), (await engine.health()).status)
+    closed = [name for name, kind in (await engine.restores.names()).items() if kind is NameKind.CLOSED]
+    seen = Surroundings(await engine.nodes(), await engine.shards(), (await engine.health()).status, closed)
     return obstacle(cluster, canary, old, new_version, seen)

@@ -15,10 +15,11 @@ from shardlift.execution.context import (
     StepFailedError,
     SuspendedError,
 )
+from shardlift.execution.nodes.approval_wait import describe_approval_wait, observe_approval_wait
 from shardlift.execution.nodes.ended_process import engine_ended
 from shardlift.execution.nodes.joining import JOIN_PAUSE_S, another_joins
 from shardlift.execution.nodes.missing_member import lost_its_data, require_not_stray, why_missing
-from shardlift.execution.shards.missing_copies import Unassigned, canary_copies
+from shardlift.execution.shards.missing_copies import Unassigned
 from shardlift.execution.undo_log import VOTING
 from shardlift.hosts.protocol import Provisioner
 from shardlift.model import (
@@ -29,12 +30,9 @@ from shardlift.model import (
     HealthSeen,
     NodeSeen,
     SubStep,
-    Wait,
-    WaitKind,
     paused,
 )
 from shardlift.model.task import APPROVED_AT
-from shardlift.model.wait import CAN_RETURN
 from shardlift.planning.rules.unassigned import unexplained_unassigned
 from shardlift.text.printed import named
 from shardlift.text.remedy import advise
@@ -90,7 +88,7 @@ async def _approved(ctx: StepContext, member: NodeSeen, progress: Mapping[str, o
     This wait has no limit. The cluster misses only replicas that no other node takes, and the wait names them. If
     someone removes the exclusion of the node in the meantime, Shardlift restores it.
     """
-    reported, held, missing, read_at_s = "", 0, "", -math.inf
+    wait, reported, read_at_s = describe_approval_wait(ctx, member), None, -math.inf
     async for _ in ctx.rounds(math.inf):
         control = await ctx.control()
         if control.rejected:
@@ -106,20 +104,11 @@ async def _approved(ctx: StepContext, member: NodeSeen, progress: Mapping[str, o
         if (begun_s := ctx.clock.elapsed_s()) < read_at_s:
             continue
         with suppress(EngineError):
-            held, missing = await canary_copies(ctx)
+            wait = await observe_approval_wait(ctx, member)
         read_at_s = begun_s + max(_CANARY_LOOK_S, READING_REST * (ctx.clock.elapsed_s() - begun_s))
-        took = f"more shards until then; it received {held} when it was started after the task had failed"
-        reason = f"approval; the canary is running {member.engine} {member.version}, and receives no "
-        reason += took if held else "shards until then"
-        reason += f"; {missing}" if missing else ""
-        if reason != reported:
-            evidence = {"task_id": ctx.task_id, "copies_held": held} | (
-                {"missing_replicas": missing} if missing else {}
-            )
-            # A spare node and a repaired one run the new version, too.
-            evidence |= {} if ctx.restarts or ctx.plan.spare or ctx.upgraded_batches else {CAN_RETURN: True}
-            await ctx.report({**progress, **Wait(WaitKind.APPROVAL, reason, evidence).as_progress()})
-            reported = reason
+        if wait != reported:
+            await ctx.report({**progress, **wait.as_progress()})
+            reported = wait
 
 
 async def _joined(ctx: StepContext) -> NodeSeen:

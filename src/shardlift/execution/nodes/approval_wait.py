@@ -1,0 +1,45 @@
+"""Describes a canary that is waiting for approval: its shards, the missing replicas, and whether it can be rejected."""
+
+from __future__ import annotations
+
+from shardlift.engine.parse import engine_of
+from shardlift.execution.context import StepContext
+from shardlift.execution.shards.missing_copies import canary_copies
+from shardlift.model import NodeSeen, Version, Wait, WaitKind
+from shardlift.model.wait import CAN_RETURN
+from shardlift.planning.rejection import find_version_obstacle
+
+
+def describe_approval_wait(ctx: StepContext, canary: NodeSeen, held: int | None = None, missing: str = "") -> Wait:
+    """Return the wait without an offer to reject. `held`: the canary's shard copies, or None if that is unknown."""
+    reason = f"approval; the canary is running {canary.engine} {canary.version}, and receives no "
+    took = f"more shards until then; it received {held} when it was started after the task had failed"
+    reason += took if held else "shards until then"
+    evidence: dict[str, object] = {"task_id": ctx.task_id}
+    if held is not None:
+        evidence["copies_held"] = held
+    if missing:
+        reason += f"; {missing}"
+        evidence["missing_replicas"] = missing
+    return Wait(WaitKind.APPROVAL, reason, evidence)
+
+
+async def observe_approval_wait(ctx: StepContext, canary: NodeSeen) -> Wait:
+    """Return the wait for the cluster's current state. Raises EngineError."""
+    held, missing = await canary_copies(ctx)
+    wait = describe_approval_wait(ctx, canary, held, missing)
+    if held or not await _can_revert(ctx):
+        return wait
+    return Wait(wait.kind, wait.reason, {**wait.evidence, CAN_RETURN: True})
+
+
+async def _can_revert(ctx: StepContext) -> bool:
+    """Return whether the versions allow a rejection. Obstacles that an operator can remove do not count."""
+    # A spare node and a repaired node also run the new version.
+    if ctx.restarts or ctx.plan.spare or ctx.upgraded_batches:
+        return False
+    if any(node.image_id == ctx.image.id for node in ctx.cluster.nodes):  # this includes nodes that are down
+        return False
+    old = Version.parse(ctx.plan.from_version)
+    others = [member for member in await ctx.engine.nodes() if member.name != ctx.node.name]
+    return find_version_obstacle(others, engine_of(old), old, str(ctx.image.version)) is None
