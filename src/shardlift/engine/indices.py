@@ -6,18 +6,22 @@ import asyncio
 import itertools
 from collections.abc import Mapping
 from typing import Any
+from urllib.parse import quote
 
-from shardlift.engine import calls, parse
+from shardlift.engine import calls, parse, samples
 from shardlift.engine.copying import Copying
-from shardlift.engine.transport import Transport, error_reason
+from shardlift.engine.read_filters import detect_read_filters
+from shardlift.engine.transport import Json, Transport, error_reason
 from shardlift.errors import EngineError
 from shardlift.model import WRITE_BLOCK, EngineKind, IndexBody, ReindexTask, Version
+from shardlift.model.read_filters import ReadFilters
 from shardlift.text.printed import request
 
 _STATUS_REFUSED = 400
 _FIRST_BLOCK = Version(7, 9, 0)  # `_block/write`, which waits for writes; OpenSearch has always had it
 _WRITES_S = 30.0  # as long as the engine itself waits for writes
 _LOOK_S = 0.2
+_SAMPLE_SIZE = 10
 _MADE = "rebuilt-*,.rebuilt-*"  # as `planning.reindexing.new_name`
 
 
@@ -69,11 +73,12 @@ class RestIndices:
         """Wait for the writes that passed the check for blocks before all nodes knew of this one."""
         clock = asyncio.get_running_loop().time
         end_s = clock() + _WRITES_S
-        left = await self._writes(name)
+        left, overdue = await self._writes(name), False
         while left:
-            if clock() >= end_s:
+            if overdue:
                 raise EngineError(f"writes to {name} are still in progress")
             await asyncio.sleep(_LOOK_S)
+            overdue = clock() >= end_s
             left &= await self._writes(name)
 
     async def _writes(self, name: str) -> frozenset[str]:
@@ -90,6 +95,20 @@ class RestIndices:
         if not found["_shards"]["successful"]:
             raise EngineError(f"{request('GET /{}/_count', name)}: no shard responded", status=_STATUS_REFUSED)
         return int(found["count"])
+
+    async def count_stored(self, name: str, primaries: int) -> int:
+        call = stored_documents_call(name)
+        stored = stored_documents(await self._transport.ask(call))
+        if len(stored) != primaries:
+            raise EngineError(f"GET {call.path}: {len(stored)} of {primaries} primaries reported their documents")
+        return sum(stored.values())
+
+    async def has_only_empty_documents(self, name: str) -> bool:
+        hits = samples.hits(await self._transport.ask(samples.documents_call(name, _SAMPLE_SIZE, scroll=False)))
+        return bool(hits) and not any(hit.get("_source") for hit in hits)
+
+    async def read_filters(self) -> ReadFilters:
+        return await detect_read_filters(self._transport)
 
     async def begin_reindex(self, old: str, new: str, per_second: int) -> str:
         types = max(await self._versions()).major in {1, 7}
@@ -170,3 +189,19 @@ class RestIndices:
         if not found:
             raise EngineError("GET /_nodes: no node reported its version")
         return found
+
+
+def stored_documents_call(name: str) -> calls.Call:
+    fields = calls.join_fields("indices.*.shards.*.", ("routing.primary", "routing.state", "docs.count"))
+    return calls.Call("GET", f"/{quote(name, safe='')}/_stats/docs", {"level": "shards", "filter_path": fields})
+
+
+def stored_documents(body: Json) -> dict[str, int]:
+    """Return the documents of each active primary. The statistics omit shards that are unassigned or failed."""
+    return {
+        shard: copy["docs"]["count"]
+        for index in body.get("indices", {}).values()
+        for shard, copies in index["shards"].items()
+        for copy in copies
+        if copy["routing"]["primary"] and copy["routing"]["state"] in {"STARTED", "RELOCATING"}
+    }

@@ -28,6 +28,7 @@ from shardlift.model.abandoned_history import AbandonedHistory
 from shardlift.model.backups import Mount
 from shardlift.model.cluster_objects import Body, ClusterObjects, ObjectKind
 from shardlift.model.comparison import Described, Query
+from shardlift.model.read_filters import ReadFilters
 from shardlift.model.restore import Contents, NameKind, RestoreOrder, RestoresSeen
 
 
@@ -56,7 +57,19 @@ class Indices(Protocol):
         """Let the engine refuse documents (`index.blocks.write`), and wait for the writes that are under way."""
 
     async def count(self, name: str) -> int:
-        """Refresh the index, and count its documents."""
+        """Refresh the index, and count the documents that the account can see."""
+
+    async def count_stored(self, name: str, primaries: int) -> int:
+        """Count the documents in the statistics of all primaries, including nested ones, as of the last refresh.
+
+        No security filter changes this number. Raises EngineError unless every primary reports.
+        """
+
+    async def has_only_empty_documents(self, name: str) -> bool:
+        """Return whether a search finds documents, but returns no field of the first few."""
+
+    async def read_filters(self) -> ReadFilters:
+        """Return the security filters that hide documents or fields from the account."""
 
     async def begin_reindex(self, old: str, new: str, per_second: int) -> str:
         """Start to copy the documents that the new index lacks, at most so many a second. Return the id of the task."""

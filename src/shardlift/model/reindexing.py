@@ -29,6 +29,10 @@ class IndexBody:
         """Whether the engine refuses to write documents."""
         return str(self.settings.get(WRITE_BLOCK)).lower() == "true"
 
+    @property
+    def primaries(self) -> int:
+        return int(self.settings["index.number_of_shards"])
+
 
 @dataclass(frozen=True, slots=True)
 class ReindexTask:
@@ -57,7 +61,11 @@ class Rebuild:
 
 @dataclass(frozen=True, slots=True)
 class ReindexPlan:
-    """What a target image needs. `findings`: the indices that Shardlift cannot build again, each with its remedy."""
+    """What a target image needs. `findings`: the indices that Shardlift cannot build again, each with its remedy.
+
+    `not_in_snapshot`: the indices to rebuild that no snapshot contains; None if that is unknown.
+    """
 
     rebuilds: tuple[Rebuild, ...]
     findings: tuple[Finding, ...] = ()
+    not_in_snapshot: tuple[str, ...] | None = None

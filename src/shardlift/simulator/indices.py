@@ -8,6 +8,7 @@ from typing import Any
 
 from shardlift.errors import EngineError
 from shardlift.model import IndexBody, ReindexTask
+from shardlift.model.read_filters import ReadFilters
 from shardlift.simulator import reindexing
 from shardlift.simulator.parts import IndexSpec, SimIndex
 from shardlift.simulator.world import World
@@ -54,6 +55,17 @@ class SimIndices:
     async def count(self, name: str) -> int:
         async with self._call("count", name) as world:
             return reindexing.count(world, name)
+
+    async def count_stored(self, name: str, primaries: int) -> int:  # noqa: ARG002
+        async with self._call("count_stored", name) as world:
+            return reindexing.count(world, name)
+
+    async def has_only_empty_documents(self, name: str) -> bool:  # noqa: ARG002
+        return False
+
+    async def read_filters(self) -> ReadFilters:
+        """A simulated cluster is unsecured."""
+        return ReadFilters()
 
     async def begin_reindex(self, old: str, new: str, per_second: int) -> str:
         async with self._call("begin_reindex", f"{old} {new}", effect=True) as world:

@@ -17,10 +17,11 @@ from shardlift.execution.supervision import supervised
 from shardlift.model import Cluster, Image, Rebuild, ReindexPlan, Wait, WaitKind
 from shardlift.model.job import Job
 from shardlift.model.requests import upgrade_intent
-from shardlift.planning.paths.reindexing import plan_rebuilds, too_old, useless
+from shardlift.planning.paths.reindexing import exclude_rebuilds, list_not_in_snapshot, plan_rebuilds, too_old, useless
 from shardlift.store.database import StoreError
 from shardlift.text.remedy import advise
 from shardlift.work.checking.check import check_before_hosts
+from shardlift.work.copy_checks import find_copy_obstacles
 from shardlift.work.job_context import AFTER_FAILURE_S, JobContext, with_remedy
 from shardlift.work.rebuild_index import Reindexing
 
@@ -50,7 +51,17 @@ async def find_old_indices(backend: Backend, cluster: Cluster, image: Image) -> 
             body = None if index.closed else await engine.indices.read(index.name)
             if body is not None:
                 bodies[index.name] = body
-    return plan_rebuilds(seen, image, bodies)
+        plan = plan_rebuilds(seen, image, bodies)
+        copied = [bodies[one.index] for one in plan.rebuilds if one.new is not None and one.index in bodies]
+        return exclude_rebuilds(plan, await find_copy_obstacles(engine.indices, copied))
+
+
+async def find_not_in_snapshot(backend: Backend, cluster: Cluster, names: Sequence[str]) -> tuple[str, ...] | None:
+    """Return those of these indices that have no backup, or None if that is unknown. Reads every repository."""
+    if not names:
+        return ()
+    async with backend.engine(cluster) as engine:
+        return list_not_in_snapshot(names, await engine.observe(backups=True, abandoned=cluster.abandoned))
 
 
 async def rebuild_indices(ctx: JobContext, job: Job) -> None:

@@ -2,11 +2,14 @@
 
 The state is in the cluster, so any process can continue after a crash:
 
-1. Shardlift creates the new index. Its mapping says which old index it replaces.
-2. It blocks writes to the old index, and lets the engine copy the documents.
-3. Once both have the same number of documents, one request deletes the old index and gives its name to the new one.
+1. Shardlift checks that the account can read all of the old index, and can remove a write block.
+2. It creates the new index. Its mapping says which old index it replaces.
+3. It blocks writes to the old index, and lets the engine copy the documents.
+4. It checks the account again, and compares the shard statistics, which no security filter changes.
+5. One request deletes the old index and gives its name to the new one.
 
-A new index whose old one has no write block may lack newer documents, so Shardlift deletes it and begins again.
+A new index whose old one has no write block may lack newer documents, so Shardlift deletes it and begins again. The
+same applies to a copy that an earlier release began, because it may hold filtered documents.
 """
 
 from __future__ import annotations
@@ -14,6 +17,7 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable
+from http import HTTPStatus
 from typing import TypeVar
 
 import structlog
@@ -22,8 +26,15 @@ from shardlift.engine.protocol import Engine, Indices
 from shardlift.errors import EngineError, FencedError, RefusedError, ShardliftError
 from shardlift.model import WRITE_BLOCK, Gates, IndexBody, NodeSeen, Rebuild
 from shardlift.planning.estimates.recovery_rate import judge_load
+from shardlift.planning.paths.copy_evidence import (
+    UNFILTERED_ACCOUNT,
+    CopyObstacle,
+    build_protection_obstacle,
+    find_filter_obstacle,
+)
 from shardlift.planning.paths.reindexing import (
     RATE_FIRST,
+    find_template_settings,
     late_settings,
     mark_of,
     new_aliases,
@@ -31,11 +42,13 @@ from shardlift.planning.paths.reindexing import (
     next_rate,
     replaces,
     rollover_alias,
+    stores_complete_source,
 )
 from shardlift.planning.rules.rule_input import put_index
 from shardlift.system.clock import Clock
 from shardlift.text.printed import request
 from shardlift.text.remedy import advise
+from shardlift.work.copy_checks import check_visibility
 
 T = TypeVar("T")
 Report = Callable[[int, int], None]
@@ -83,10 +96,16 @@ class Reindexing:
             return
         new = await self._begun(old, wanted.new)
         if new is not None and new.data_stream is not None and old.data_stream is None:
+            if not mark_of(new).get("unfiltered"):
+                await self._verify_copy(old, new.name)
             await self._act.delete(old.name)  # the process was killed between the last two steps
             return
         blocked = old.blocked if new is None else bool(mark_of(new).get("blocked"))  # by a person, before we began
         try:
+            await self._require_access(old)
+            if new is not None and not mark_of(new).get("unfiltered"):
+                await self._discard_copy(old.name, new.name, blocked=blocked)
+                old, new = await self._read(old.name), None
             if new is None:
                 await self._create(old, wanted.new)
             await self._exchange(old, wanted.new, blocked=blocked)
@@ -105,7 +124,8 @@ class Reindexing:
         if old is None or new is None or not replaces(new, old):
             return
         if new.data_stream is not None and old.data_stream is None:  # clients use the new one already
-            await self._act.delete(old.name)
+            if mark_of(new).get("unfiltered"):
+                await self._act.delete(old.name)
         elif error := await self._undo(old.name, new.name, blocked=bool(mark_of(new).get("blocked"))):
             raise error
 
@@ -124,6 +144,41 @@ class Reindexing:
             return None
         return new
 
+    async def _read(self, name: str) -> IndexBody:
+        found = await self._patiently(lambda: self._engine.indices.read(name))
+        if found is None:
+            raise ShardliftError(f"another client deleted {name}", remedy="try again")
+        return found
+
+    async def _require_access(self, old: IndexBody) -> None:
+        """Raise RefusedError unless the account can read all of the index, and remove a write block from it."""
+        await self._require_readable(old)
+        if old.blocked:
+            return
+        try:  # This changes nothing. The security plugin lets an account block a protected index, but not unblock it.
+            await self._patiently(lambda: self._act.put_settings(old.name, {WRITE_BLOCK: None}))
+        except EngineError as error:
+            if error.status == HTTPStatus.FORBIDDEN:
+                _refuse(old, build_protection_obstacle(error.message))
+            raise
+
+    async def _require_readable(self, old: IndexBody) -> None:
+        _refuse(old, find_filter_obstacle(old, await self._patiently(self._engine.indices.read_filters)))
+        _refuse(old, await self._patiently(lambda: check_visibility(self._engine.indices, old)))
+
+    async def _verify_copy(self, old: IndexBody, new: str) -> None:
+        """Raise unless the copy is complete, by evidence that does not pass through the account's filters."""
+        await self._require_readable(old)  # the account's roles may have changed during the copy
+        indices = self._engine.indices
+        stored = await self._patiently(lambda: indices.count_stored(old.name, old.primaries))
+        copied = await self._patiently(lambda: indices.count_stored(new, old.primaries))
+        if copied < stored:  # it has more if a nested field was mapped after documents with that field were indexed
+            raise ShardliftError(
+                f"the shards of {new} store {copied} documents, but those of {old.name} store {stored}, so the account "
+                f"cannot read them all; {old.name} was not deleted",
+                remedy=UNFILTERED_ACCOUNT,
+            )
+
     async def _create(self, old: IndexBody, new: str) -> None:
         # Clients go on in an index of the engine's own. If its name followed from ours, it would fit no template.
         name = rollover_alias(old)
@@ -133,8 +188,20 @@ class Reindexing:
             await self._patiently(lambda: self._act.rollover(name, old.name))
         await self._act.create(new_body(old, new))
 
+    async def _neutralize_templates(self, new: str) -> None:
+        """Keep an index template that matches the new index from changing the documents that are copied into it."""
+        created = await self._read(new)
+        if not stores_complete_source(created):
+            raise RefusedError(
+                f"an index template disables or filters _source in {new}, so the copy would lose fields",
+                remedy=f"change the template's index patterns so that they do not match {new}, then try again",
+            )
+        if settings := find_template_settings(created):
+            await self._act.put_settings(new, settings)
+
     async def _exchange(self, old: IndexBody, new: str, *, blocked: bool) -> None:
         """Fill the new index, and let it replace the old one. `blocked`: nobody may write to the new one either."""
+        await self._neutralize_templates(new)
         # Also after a crash, or if a person has set the block: earlier writes may still be under way.
         await self._patiently(lambda: self._act.block_writes(old.name))
         await self._fill(old.name, new)
@@ -149,6 +216,7 @@ class Reindexing:
                 f"another client removed the write block on {old.name}, so the rebuilt index may be missing documents",
                 remedy="try again, and do not modify the index until it has been rebuilt",
             )
+        await self._verify_copy(now, new)
         await self._take_over(old, new)
         if old.data_stream is not None:
             await self._act.delete(old.name)
@@ -158,6 +226,7 @@ class Reindexing:
         """Let the new index replace the old one. While a snapshot reads the old one, the engine refuses that."""
         end_s = self._clock.elapsed_s() + _SNAPSHOT_S
         while True:  # ends by the clock
+            overdue = self._clock.elapsed_s() >= end_s
             try:
                 if old.data_stream is None:
                     # Others may have changed the aliases while the documents were copied.
@@ -168,7 +237,7 @@ class Reindexing:
             except EngineError as error:
                 if await self._replaced(old, new):
                     return
-                if "snapshot_in_progress" not in error.message or self._clock.elapsed_s() >= end_s:
+                if "snapshot_in_progress" not in error.message or overdue:
                     raise
                 await self._clock.sleep(_LOOK_S)
             else:
@@ -227,10 +296,11 @@ class Reindexing:
         """Wait until each shard of the new index has as many started copies as that of the old one."""
         end_s = self._clock.elapsed_s() + _REPLICAS_S
         while True:  # ends by the clock
+            overdue = self._clock.elapsed_s() >= end_s
             copies = Counter(copy.group for copy in await self._patiently(self._engine.shards) if copy.serving)
             if all(copies[new, shard] >= count for (index, shard), count in copies.items() if index == old):
                 return
-            if self._clock.elapsed_s() >= end_s:
+            if overdue:
                 raise ShardliftError(
                     f"replicas of {new} did not start within {_REPLICAS_S:.0f} s",
                     remedy="find the cause with GET _cluster/allocation/explain, fix it, then try again",
@@ -243,21 +313,26 @@ class Reindexing:
         Returns why that failed. Then the next attempt continues.
         """
         try:
-            body = await self._patiently(lambda: self._engine.indices.read(new))
-            left = await self._patiently(lambda: self._engine.indices.read(old))
-            if left is None or (body is not None and body.data_stream is not None):
-                return None
-            if left.blocked and not blocked:
-                await self._patiently(lambda: self._act.put_settings(old, {WRITE_BLOCK: None}))
-            if body is not None:
-                await self._remove(new)
+            await self._discard_copy(old, new, blocked=blocked)
         except FencedError:
             return None  # another process continues
         except ShardliftError as error:
             remedy = advise("try again, or allow writes: {}", put_index(old, WRITE_BLOCK, None))
+            if isinstance(error, EngineError) and error.status == HTTPStatus.FORBIDDEN:
+                remedy += ". On OpenSearch, a protected index accepts this request only with the admin certificate"
             _log.error("index may reject writes", index=old, error=error.message, remedy=remedy)
             return ShardliftError(f"{old} may still reject writes, because {error.message}", remedy=remedy)
         return None
+
+    async def _discard_copy(self, old: str, new: str, *, blocked: bool) -> None:
+        body = await self._patiently(lambda: self._engine.indices.read(new))
+        left = await self._patiently(lambda: self._engine.indices.read(old))
+        if left is None or (body is not None and body.data_stream is not None):
+            return
+        if left.blocked and not blocked:
+            await self._patiently(lambda: self._act.put_settings(old, {WRITE_BLOCK: None}))
+        if body is not None:
+            await self._remove(new)
 
     async def _remove(self, new: str) -> None:
         """Delete an incomplete new index. A task that still copies would create it again, so that ends first."""
@@ -272,9 +347,16 @@ class Reindexing:
         """Repeat a call while no node answers, for two minutes. Any other error is final."""
         end_s = self._clock.elapsed_s() + _PATIENCE_S
         while True:  # ends by the clock
+            overdue = self._clock.elapsed_s() >= end_s
             try:
                 return await ask()
             except EngineError as error:
-                if not error.may_pass or self._clock.elapsed_s() >= end_s:
+                if not error.may_pass or overdue:
                     raise
             await self._clock.sleep(_LOOK_S)
+
+
+def _refuse(index: IndexBody, obstacle: CopyObstacle | None) -> None:
+    if obstacle is not None:
+        message = f"Shardlift cannot rebuild {index.name}: {obstacle.reason} ({obstacle.evidence})"
+        raise RefusedError(message, remedy=obstacle.remedy)

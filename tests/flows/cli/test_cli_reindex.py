@@ -36,8 +36,10 @@ def test_the_command_shows_asks_and_rebuilds(books, fast_home: Path) -> None:
     code, out, err = books("reindex", "books", *target)
     assert (code, "rebuilt-2-index-1" in out) == (2, True), err
     assert "confirmation is required, because this deletes 5 old indices" in err
+    assert "Not in any snapshot: index-1, index-2, index-3, index-4, index-5." in " ".join(err.split())
+    assert books("snapshot", "create", "books")[0] == 0
     code, plan, _ = books("reindex", "books", *target, "--check", "--json")
-    assert (code, plan["done"], len(plan["rebuilds"])) == (0, False, 5)
+    assert (code, plan["done"], len(plan["rebuilds"]), plan["not_in_snapshot"]) == (0, False, 5, [])
     code, done, err = books("reindex", "books", *target, "--yes", "--json")
     assert (code, done["done"]) == (0, True), err
     assert books("check", "books", "--to", "opensearch:3.4.0")[0] == 0

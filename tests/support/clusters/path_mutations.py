@@ -73,7 +73,7 @@ def copy_is_not_awaited() -> Any:
     async def fill(self: Reindexing, old: str, new: str) -> None:
         await self._act.begin_reindex(old, new, self._rate)
 
-    return patch.object(Reindexing, "_fill", fill)
+    return patch.multiple(Reindexing, _fill=fill, _verify_copy=nothing)
 
 
 PATH_MUTATIONS: Mapping[str, Switch] = {

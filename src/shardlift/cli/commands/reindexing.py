@@ -8,7 +8,7 @@ import typer
 
 from shardlift.cli.connection.client import Document
 from shardlift.cli.connection.session import client_of, session_of
-from shardlift.cli.display.findings import add_findings
+from shardlift.cli.display.findings import add_findings, add_remedy
 from shardlift.cli.display.layout import Sheet
 from shardlift.cli.display.operations import follow_or_abort
 from shardlift.cli.display.output import AsJson, print_json, print_table, stderr
@@ -16,9 +16,11 @@ from shardlift.cli.display.questions import confirm
 from shardlift.cli.options.common import ClusterRef
 from shardlift.errors import RefusedError
 from shardlift.model.job import JobKind
+from shardlift.summary.rebuilds import describe_missing_snapshots
 from shardlift.summary.wording import count
 from shardlift.text.printed import command
-from shardlift.text.readable import size
+from shardlift.text.readable import size, some
+from shardlift.text.remedy import advise
 
 
 def reindex(
@@ -39,13 +41,15 @@ def reindex(
     client = client_of(context)
     plan = client.post("clusters", cluster, "reindex", "checks", body={"image": image})
     if not as_json:
-        _print(plan, image)
+        _print(plan, cluster, image)
     done = False
     if plan["rebuilds"] and not check:
         if not yes:
             old = count(len(plan["rebuilds"]), "old index", "old indices")
             again = command("shardlift reindex {} --for {} --yes", cluster, image)
-            confirm(f"Rebuild {old}?", f"this deletes {old} after copying them", again)
+            names = plan.get("not_in_snapshot")  # an older server omits it
+            unsaved = f" (not in any snapshot: {some(names)})" if names else ""
+            confirm(f"Rebuild {old}?", f"this deletes {old} after copying them{unsaved}", again)
         cluster_id = client.get("clusters", cluster, states=False)["cluster_id"]
         with session_of(context).working(cluster_id, [JobKind.REINDEX]):
             operation = client.post("clusters", cluster, "reindex", body={"image": image})
@@ -61,7 +65,7 @@ def reindex(
         raise typer.Exit(RefusedError.exit_code)
 
 
-def _print(plan: Document, image: str) -> None:
+def _print(plan: Document, cluster: str, image: str) -> None:
     rows = [
         (
             one["index"],
@@ -73,4 +77,11 @@ def _print(plan: Document, image: str) -> None:
     ]
     none = f"{image} can open all indices" if not plan["findings"] else "Shardlift cannot rebuild any of these indices:"
     print_table(["INDEX", "NEW INDEX", "SIZE", "WRITES"], rows, empty=none, drop=["SIZE"])
-    add_findings(Sheet(stderr()), plan["findings"]).print()
+    sheet = Sheet(stderr())
+    if plan["rebuilds"] and (warning := describe_missing_snapshots(plan.get("not_in_snapshot"))):
+        add_remedy(
+            sheet.blank().text(warning),
+            advise("To take a snapshot first, run `shardlift snapshot create {}`", cluster),
+            indent=0,
+        )
+    add_findings(sheet, plan["findings"]).print()

@@ -7,7 +7,7 @@ mapping says which index it replaces (`_meta.shardlift`).
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
 from shardlift.model import (
@@ -27,6 +27,7 @@ from shardlift.model import (
 from shardlift.planning.advice.changes import delete_index
 from shardlift.planning.advice.system_indices import disposable, is_system, rebuild_by_engine
 from shardlift.planning.estimates.recovery_rate import Load
+from shardlift.planning.paths.copy_evidence import CopyObstacle
 from shardlift.planning.paths.versions import cannot_open, oldest_index
 from shardlift.planning.rules.rule_input import blocks, put_index
 from shardlift.text.printed import request
@@ -86,6 +87,17 @@ def plan_rebuilds(seen: Observation, image: Image, bodies: Mapping[str, IndexBod
     return ReindexPlan(tuple(rebuilds), tuple(findings))
 
 
+def exclude_rebuilds(plan: ReindexPlan, obstacles: Mapping[str, CopyObstacle]) -> ReindexPlan:
+    """Return the plan with a finding in place of each index that has an obstacle."""
+    findings = (_refusal(name, one.reason, one.evidence, one.remedy) for name, one in obstacles.items())
+    return ReindexPlan(tuple(one for one in plan.rebuilds if one.index not in obstacles), (*plan.findings, *findings))
+
+
+def list_not_in_snapshot(names: Iterable[str], seen: Observation) -> tuple[str, ...] | None:
+    """Return those of these indices that have no backup, or None if the snapshots could not be read."""
+    return None if seen.snapshotted is None else tuple(name for name in names if name not in seen.snapshotted)
+
+
 def new_name(index: str, version: Version) -> str:
     """Return the name of the index that replaces this one. An index that Shardlift has made keeps its first name.
 
@@ -104,13 +116,26 @@ def survives_rebuild(key: str) -> bool:
 def new_body(old: IndexBody, new: str) -> IndexBody:
     """Return the index to create. Its aliases and `late_settings` come once it has all documents."""
     settings = {key: value for key, value in old.settings.items() if survives_rebuild(key) and key not in _LATE}
-    mark = {"rebuilds": old.name, "uuid": old.settings.get("index.uuid"), "blocked": old.blocked}
+    mark = {"rebuilds": old.name, "uuid": old.settings.get("index.uuid"), "blocked": old.blocked, "unfiltered": True}
     meta = {**old.mappings.get("_meta", {}), "shardlift": mark}
     return IndexBody(new, settings, {**old.mappings, "_meta": meta})
 
 
+def find_template_settings(new: IndexBody) -> dict[str, None]:
+    """Return the removal of the pipelines and the policy that an index template added to an empty new index."""
+    return dict.fromkeys(sorted(_LATE & new.settings.keys()))
+
+
+def stores_complete_source(index: IndexBody) -> bool:
+    source = index.mappings.get("_source", {})
+    return not (str(source.get("enabled")).lower() == "false" or source.get("excludes") or source.get("includes"))
+
+
 def mark_of(new: IndexBody) -> Mapping[str, Any]:
-    """Return what `new_body` has noted: `rebuilds`, `uuid`, and whether the old index was `blocked` before."""
+    """Return what `new_body` has noted: `rebuilds`, `uuid`, and whether the old index was `blocked` before.
+
+    `unfiltered` is missing if an earlier release began the copy, without checking the account's filters.
+    """
     found = new.mappings.get("_meta", {}).get("shardlift", {})
     return found if isinstance(found, Mapping) else {}
 
@@ -173,13 +198,12 @@ def _size_bytes(seen: Observation, index: str) -> int | None:
 def _problems(seen: Observation, index: IndexSeen, body: IndexBody, oldest: NodeSeen) -> Iterator[Finding]:
     """Yield each reason why Shardlift cannot build this index again."""
     for reason, evidence, remedy in (*_state(seen, index), *_kind(index, seen), *_content(index, body, oldest)):
-        yield blocks(
-            index.name,
-            reason=f"Shardlift cannot rebuild this index: {reason}",
-            evidence=evidence,
-            remedy=remedy,
-            rule="index_compatible",
-        )
+        yield _refusal(index.name, reason, evidence, remedy)
+
+
+def _refusal(index: str, reason: str, evidence: str, remedy: str) -> Finding:
+    reason = f"Shardlift cannot rebuild this index: {reason}"
+    return blocks(index, reason=reason, evidence=evidence, remedy=remedy, rule="index_compatible")
 
 
 def _state(seen: Observation, index: IndexSeen) -> Iterator[tuple[str, str, str]]:
@@ -241,11 +265,10 @@ def _kind(index: IndexSeen, seen: Observation) -> Iterator[tuple[str, str, str]]
 
 
 def _content(index: IndexSeen, body: IndexBody, oldest: NodeSeen) -> Iterator[tuple[str, str, str]]:
-    source = body.mappings.get("_source", {})
-    if str(source.get("enabled")).lower() == "false" or source.get("excludes") or source.get("includes"):
+    if not stores_complete_source(body):
         yield (
             "it does not store complete documents",
-            f"_source is {dict(source)}",
+            f"_source is {dict(body.mappings['_source'])}",
             advise("fill a new index from the original data source; only then {}", delete_index(index.name)),
         )
     modifies = oldest.engine is EngineKind.ELASTICSEARCH and oldest.version >= _FIRST_MODIFY

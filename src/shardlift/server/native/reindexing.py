@@ -38,6 +38,9 @@ class ReindexPlanDocument(Document):
 
     rebuilds: list[RebuildDocument] = Field(description="Those that Shardlift can rebuild, in this order")
     findings: list[FindingDocument] = Field(description="Those that it cannot rebuild, and what to do")
+    not_in_snapshot: list[str] | None = Field(
+        description="The indices to rebuild that are in no snapshot; null if the snapshots could not be read"
+    )
 
 
 @router.post("/checks", summary="Lists the indices that an image cannot open", openapi_extra=body_of(ReindexBody))
@@ -51,6 +54,6 @@ async def check_reindex(found: OfCluster) -> ReindexPlanDocument:
 @router.post("", summary="Rebuilds these indices", status_code=202, openapi_extra=body_of(ReindexBody))
 @serves(IndexRebuilder.begin)
 async def begin_reindex(found: OfCluster) -> OperationDocument:
-    """Only for administrators. Deletes each old index once the new one has all its documents."""
+    """Only for administrators. Deletes each old index once the new one is verified to be complete."""
     image = found.service.backend.target(found.cluster, native_parsed(ReindexBody, found.body).image)
     return OperationDocument.model_validate(await found.service.rebuilder.begin(found.cluster, image))

@@ -19,7 +19,7 @@ from shardlift.service.operations import Operation, build_job, operation_of
 from shardlift.store.jobs import JobStore, occupied
 from shardlift.store.store import Store, require_free
 from shardlift.system.clock import Clock
-from shardlift.work.old_indices import find_old_indices
+from shardlift.work.old_indices import find_not_in_snapshot, find_old_indices
 
 _AGAIN_FIRST_S, _AGAIN_LAST_S = 30.0, 300.0
 
@@ -39,7 +39,9 @@ class IndexRebuilder:
     @needs(Right.SEE)  # the page says which indices hold up a path
     async def plan(self, cluster: Cluster, image: Image) -> ReindexPlan:
         """Return the indices that the image cannot open. Changes nothing. Raises as `find_old_indices` does."""
-        return await find_old_indices(self._backend, cluster, image)
+        plan = await find_old_indices(self._backend, cluster, image)
+        copied = [one.index for one in plan.rebuilds if one.new is not None]
+        return replace(plan, not_in_snapshot=await find_not_in_snapshot(self._backend, cluster, copied))
 
     @needs(Right.REBUILD_INDICES)  # it deletes the old ones
     async def begin(self, cluster: Cluster, image: Image) -> Operation:

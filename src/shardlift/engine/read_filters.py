@@ -1,0 +1,135 @@
+"""Detects document-level security, field-level security and field masking for the current account.
+
+Field filters and masking change no document count, so only the security API can reveal them. An unexpected response
+always means "unknown", never "unfiltered".
+"""
+
+from __future__ import annotations
+
+import re
+from http import HTTPStatus
+
+from shardlift.engine import parse
+from shardlift.engine.calls import Call
+from shardlift.engine.transport import Json, Transport, error_reason
+from shardlift.errors import EngineError
+from shardlift.model import EngineKind
+from shardlift.model.read_filters import FilterKind, ReadFilter, ReadFilters
+from shardlift.text.readable import some
+
+_API_PREFIXES = {"opensearch-security": "/_plugins/_security", "opendistro_security": "/_opendistro/_security"}
+_OTHER_SECURITY_PLUGINS = re.compile(r"search-?guard|readonlyrest")
+# The security plugin defines these roles itself, without filters, and nobody can change them.
+_STATIC_ROLES = frozenset({"all_access", "own_index"})
+_ERRORS = frozenset({400, 403, 404, 405, 500})
+# Responses of a cluster without security. Releases with mapping types take the path for that of a document.
+# Elasticsearch 7 has the API even if security is off.
+_UNSECURED = re.compile(
+    r"no handler found for uri|Incorrect HTTP method for uri|index_not_found_exception|invalid_index_name_exception"
+    r"|exception: Security must be explicitly enabled"
+)
+_OPENSEARCH_FILTERS = {"dls": FilterKind.DOCUMENTS, "fls": FilterKind.FIELDS, "masked_fields": FilterKind.MASKING}
+_ELASTICSEARCH_FILTERS = {"query": FilterKind.DOCUMENTS, "field_security": FilterKind.FIELDS}
+
+PLUGINS = Call("GET", "/_nodes/plugins", {"filter_path": "nodes.*.version,nodes.*.plugins.name"})
+PRIVILEGES = Call("GET", "/_security/user/_privileges", answers=_ERRORS)
+
+
+def account_call(prefix: str) -> Call:
+    return Call("GET", f"{prefix}/authinfo", {"filter_path": "roles"}, answers=_ERRORS)
+
+
+def certificate_call(prefix: str) -> Call:
+    return Call("GET", f"{prefix}/whoami", {"filter_path": "is_admin"}, answers=_ERRORS)
+
+
+def roles_call(prefix: str) -> Call:
+    """The response omits hidden roles."""
+    return Call("GET", f"{prefix}/api/roles", {"filter_path": "*.index_permissions,*.static"}, answers=_ERRORS)
+
+
+async def detect_read_filters(transport: Transport) -> ReadFilters:
+    """Return the account's filters. Raises EngineError if the cluster is unreachable."""
+    try:
+        return await _detect(transport)
+    except EngineError as error:
+        if error.may_pass:
+            raise
+        return ReadFilters(unknown=error.message)
+    except (LookupError, TypeError, ValueError, AttributeError) as error:
+        return ReadFilters(unknown=f"the cluster sent an unexpected response ({type(error).__name__}: {error})")
+
+
+async def _detect(transport: Transport) -> ReadFilters:
+    nodes = await transport.ask(PLUGINS)
+    plugins = plugin_names(nodes)
+    if other := sorted(filter(_OTHER_SECURITY_PLUGINS.match, plugins)):
+        return ReadFilters(unknown=f"Shardlift cannot read the roles of the plugin {other[0]}")
+    for plugin, prefix in _API_PREFIXES.items():
+        if plugin in plugins:
+            return await _detect_with_plugin(transport, prefix)
+    if parse.engine_of(min(parse.versions(nodes))) is EngineKind.OPENSEARCH:
+        return ReadFilters()
+    return filters_in_privileges(await transport.ask(PRIVILEGES))
+
+
+async def _detect_with_plugin(transport: Transport, prefix: str) -> ReadFilters:
+    account = await transport.ask(call := account_call(prefix))
+    if "error" in account:
+        return _interpret_error(call, account)
+    roles = frozenset(account["roles"]) - _STATIC_ROLES
+    if not roles or await _uses_admin_certificate(transport, prefix):
+        return ReadFilters()
+    return filters_in_roles(roles, await transport.ask(roles_call(prefix)))
+
+
+async def _uses_admin_certificate(transport: Transport, prefix: str) -> bool:
+    """The admin certificate bypasses all roles."""
+    try:
+        return (await transport.ask(certificate_call(prefix))).get("is_admin") is True
+    except EngineError as error:
+        if error.status == HTTPStatus.FORBIDDEN:  # the plain-text response to a request without TLS
+            return False
+        raise
+
+
+def plugin_names(body: Json) -> frozenset[str]:
+    return frozenset(plugin["name"] for node in body["nodes"].values() for plugin in node.get("plugins", ()))
+
+
+def filters_in_roles(roles: frozenset[str], body: Json) -> ReadFilters:
+    """Return the filters of these OpenSearch roles. `body`: the role definitions, or the API's refusal."""
+    readable = sorted(name for name in roles if isinstance(body.get(name), dict) and "static" in body[name])
+    known = tuple(
+        ReadFilter(kind, tuple(permission["index_patterns"]), name)
+        for name in readable
+        for permission in body[name].get("index_permissions", ())
+        for key, kind in _OPENSEARCH_FILTERS.items()
+        if permission.get(key)
+    )
+    unreadable = tuple(sorted(roles.difference(readable)))
+    unknown = f"the account cannot read the definitions of its roles {some(unreadable)}" if unreadable else ""
+    return ReadFilters(known, unknown, unreadable)
+
+
+def filters_in_privileges(body: Json) -> ReadFilters:
+    """Return the filters of an Elasticsearch account.
+
+    The engine omits a field filter that grants no field at all; see `RestIndices.has_only_empty_documents`. It does not
+    report the privileges of an API key that has role descriptors.
+    """
+    if "error" in body:
+        return _interpret_error(PRIVILEGES, body)
+    return ReadFilters(
+        tuple(
+            ReadFilter(kind, tuple(privilege["names"]))
+            for privilege in body["indices"]
+            for key, kind in _ELASTICSEARCH_FILTERS.items()
+            if privilege.get(key)
+        )
+    )
+
+
+def _interpret_error(call: Call, body: Json) -> ReadFilters:
+    reason = error_reason(body, "")
+    return ReadFilters() if _UNSECURED.search(reason) else ReadFilters(unknown=f"GET {call.path}: {reason}")

@@ -1,0 +1,64 @@
+"""Decides whether an account can copy an index completely, so that the original may be deleted. Pure.
+
+A copy reads through the account's security filters, and so does every search that could check it. The evidence
+therefore comes from the account's roles and from shard statistics, which no filter changes.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from shardlift.model import IndexBody
+from shardlift.model.read_filters import ReadFilters
+from shardlift.text.readable import counted, some
+
+UNFILTERED_ACCOUNT = (
+    "adopt the cluster again with an account that has no document or field filters and no masking. On OpenSearch, use "
+    "the admin certificate, or an account whose only roles are all_access and own_index. On Elasticsearch, use a user "
+    "whose only role is superuser"
+)
+_PROTECTED_INDEX = (
+    "if the index belongs to a plugin, follow that plugin's procedure for migrating it; otherwise " + UNFILTERED_ACCOUNT
+)
+
+
+@dataclass(frozen=True, slots=True)
+class CopyObstacle:
+    """Why a copy of an index could be incomplete."""
+
+    reason: str
+    evidence: str
+    remedy: str = UNFILTERED_ACCOUNT
+
+
+def find_filter_obstacle(index: IndexBody, filters: ReadFilters) -> CopyObstacle | None:
+    """Return an obstacle if a filter may apply to the index, or if the account's filters are unknown."""
+    # A role can also reach a backing index through the aliases of its data stream, which the index does not list.
+    names = (index.name, *index.aliases)
+    applying = [str(one) for one in filters.known if index.data_stream is not None or one.can_match(names)]
+    if applying:
+        return CopyObstacle("the account's filters would leave data out of the copy", some(applying))
+    if filters.unknown:
+        return CopyObstacle("it is unknown whether the account has filters that hide data", filters.unknown)
+    return None
+
+
+def find_visibility_obstacle(*, stored: int, visible: int, only_empty: bool) -> CopyObstacle | None:
+    """Return an obstacle if the account can read no document, or no field.
+
+    `stored`: the documents in the shard statistics, including nested ones. `visible`: those that a search counts.
+    `only_empty`: a search returned only documents without fields.
+    """
+    if stored and not visible:
+        evidence = f"its shards store {counted(stored, 'document')}, but a search finds none"
+        return CopyObstacle("it is protected, so the account cannot read its documents", evidence, _PROTECTED_INDEX)
+    if only_empty:
+        return CopyObstacle("the account cannot read any of its fields", "a search returns only empty documents")
+    return None
+
+
+def build_protection_obstacle(refusal: str) -> CopyObstacle:
+    """Return the obstacle of an account that could set a write block, but not remove it."""
+    return CopyObstacle(
+        "the account may not change its settings, so writes could stay blocked", refusal, _PROTECTED_INDEX
+    )

@@ -1,0 +1,15 @@
+"""What an operator must know before confirming an index rebuild."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+
+def describe_missing_snapshots(not_in_snapshot: Sequence[str] | None) -> str:
+    """Return a sentence that lists the indices without a backup, or an empty string if there are none.
+
+    `not_in_snapshot` is None if the snapshots could not be read.
+    """
+    if not_in_snapshot is None:
+        return "Shardlift could not determine whether these indices are in a snapshot."
+    return f"Not in any snapshot: {', '.join(not_in_snapshot)}." if not_in_snapshot else ""

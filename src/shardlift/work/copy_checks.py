@@ -1,0 +1,39 @@
+"""Collects the evidence that `planning.paths.copy_evidence` evaluates."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+
+from shardlift.engine.protocol import Indices
+from shardlift.errors import EngineError
+from shardlift.model import IndexBody
+from shardlift.planning.paths.copy_evidence import CopyObstacle, find_filter_obstacle, find_visibility_obstacle
+
+
+async def find_copy_obstacles(indices: Indices, bodies: Sequence[IndexBody]) -> dict[str, CopyObstacle]:
+    """Return the obstacles that a plan should show, by index name.
+
+    To keep a plan of many indices fast, this searches only those with names like a plugin's. The rebuild checks each.
+    """
+    if not bodies:
+        return {}
+    filters, found = await indices.read_filters(), {}
+    for body in bodies:
+        obstacle = find_filter_obstacle(body, filters)
+        if obstacle is None and body.name.startswith(".") and body.data_stream is None:
+            with suppress(EngineError):  # a plan needs no permission to search
+                obstacle = await check_visibility(indices, body)
+        if obstacle is not None:
+            found[body.name] = obstacle
+    return found
+
+
+async def check_visibility(indices: Indices, index: IndexBody) -> CopyObstacle | None:
+    """Return an obstacle if the account can read nothing of the index. No role reveals a protected index."""
+    visible = await indices.count(index.name)
+    stored = await indices.count_stored(index.name, index.primaries)
+    if stored and not visible:  # a client may have just added the first document
+        visible = await indices.count(index.name)
+    only_empty = await indices.has_only_empty_documents(index.name)
+    return find_visibility_obstacle(stored=stored, visible=visible, only_empty=only_empty)

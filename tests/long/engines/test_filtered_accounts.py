@@ -1,0 +1,59 @@
+"""Shardlift detects the filters of an Elasticsearch account. They need the full distribution and a trial license."""
+
+from __future__ import annotations
+
+import base64
+from typing import Any
+
+from shardlift.engine.rest import RestEngine
+from shardlift.engine.transport import Transport
+from shardlift.model.read_filters import FilterKind, ReadFilter, ReadFilters
+from shardlift.work.copy_checks import check_visibility
+from tests.engine import full_distribution
+from tests.engine.secured import SecuredCluster, SecuredNode, secured_cluster
+from tests.support.hosts.certificates import trusting
+
+ACCOUNT = ("operator", "Filtered-horse-3")
+
+
+def start_trial(node: SecuredNode) -> None:
+    settings = node.home / "config" / "elasticsearch.yml"
+    settings.write_text(f"{settings.read_text()}xpack.license.self_generated.type: trial\nxpack.ml.enabled: false\n")
+
+
+async def inspect(cluster: SecuredCluster, restriction: dict[str, Any]) -> tuple[ReadFilters, bool]:
+    """Return the filters that Shardlift reads with this role, and whether it finds the index unreadable."""
+    role = {"cluster": ["all"], "indices": [{"names": ["boo*"], "privileges": ["all"], **restriction}]}
+    cluster.call("PUT", "/_security/role/operator", role).raise_for_status()
+    transport = Transport(
+        {node.name: node.url for node in cluster.nodes},
+        request_timeout_s=60,
+        authorization=f"Basic {base64.b64encode(':'.join(ACCOUNT).encode()).decode()}",
+        tls=trusting(cluster.authority.file),
+    )
+    async with RestEngine(transport) as engine:
+        body = await engine.indices.read("books")
+        assert body is not None
+        assert await engine.indices.count_stored("books", body.primaries) == 3
+        return await engine.indices.read_filters(), await check_visibility(engine.indices, body) is not None
+
+
+async def test_each_kind_of_filter_is_detected() -> None:
+    reference = full_distribution.ELASTICSEARCH_6
+    with secured_cluster(reference, count=1, before_start=start_trial, unpack=full_distribution.unpack) as cluster:
+        user = {"password": ACCOUNT[1], "roles": ["operator"]}
+        cluster.call("PUT", f"/_security/user/{ACCOUNT[0]}", user).raise_for_status()
+        for number in range(3):
+            book = {"shelf": number, "author": "someone"}
+            cluster.call("PUT", f"/books/_doc/{number}?refresh=true", book).raise_for_status()
+        documents, fields = (
+            ReadFilters((ReadFilter(kind, ("boo*",)),)) for kind in (FilterKind.DOCUMENTS, FilterKind.FIELDS)
+        )
+
+        assert await inspect(cluster, {}) == (ReadFilters(), False)
+        assert await inspect(cluster, {"field_security": {"grant": ["*"]}}) == (ReadFilters(), False)
+        assert await inspect(cluster, {"query": {"term": {"shelf": 0}}}) == (documents, False)
+        assert await inspect(cluster, {"field_security": {"grant": ["shelf"]}}) == (fields, False)
+        assert await inspect(cluster, {"field_security": {"grant": ["*"], "except": ["author"]}}) == (fields, False)
+        # The engine does not report a filter that hides every field.
+        assert await inspect(cluster, {"field_security": {"grant": []}}) == (ReadFilters(), True)

@@ -1,0 +1,146 @@
+"""`reindex` deletes no index that its account cannot read completely. One node runs the real security plugin."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import shutil
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import httpx
+import pytest
+
+from tests.engine.cluster import real_cluster, real_home
+from tests.engine.reindex_module import add_reindex
+from tests.engine.secured import ADMIN, SecuredCluster, SecuredNode, secured_cluster
+from tests.support.hosts.certificates import trusting
+from tests.support.quick_start import Shardlift, command
+
+CREATED_ON, RUNNING, TARGET = "opensearch:1.3.20", "opensearch:2.19.4", "opensearch:3.4.0"
+PROTECTED, PROTECTED_EMPTY = ".opendistro-alerting-config", ".opendistro-alerting-alerts"
+BOOKS = {
+    str(number): {"shelf": number % 10, "author": f"author {number}", "notes": [{"page": 1}, {"page": number}]}
+    for number in range(1000)
+}
+DOCUMENTS = {"books": BOOKS, PROTECTED: {"1": {"monitor": "disk"}}, PROTECTED_EMPTY: {}}
+FILTERS = {
+    "document-level security": {"dls": '{"term": {"shelf": 0}}'},
+    "field-level security": {"fls": ["~author"]},
+    "field masking": {"masked_fields": ["author"]},
+}
+ACCOUNT = ("operator", "Filtered-horse-3")
+SECURITY = "/_plugins/_security/api"
+SETTINGS = f"""
+plugins.security.system_indices.enabled: true
+plugins.security.system_indices.indices: [{PROTECTED}, {PROTECTED_EMPTY}]
+"""
+
+
+async def create_old_indices(destination: Path) -> None:
+    """Leave a data directory with indices that the target cannot open."""
+    async with real_cluster(CREATED_ON, count=1) as old, httpx.AsyncClient(base_url=old.nodes[0].url) as client:
+        shape = {"settings": {"number_of_shards": 2, "number_of_replicas": 0}}
+        mappings = {"properties": {"notes": {"type": "nested"}}}
+        for index, documents in DOCUMENTS.items():
+            (await client.put(f"/{index}", json={**shape, "mappings": mappings}, timeout=60)).raise_for_status()
+            lines = [line for key, source in documents.items() for line in ({"index": {"_id": key}}, source)]
+            if body := "".join(f"{json.dumps(line)}\n" for line in lines):
+                headers = {"Content-Type": "application/x-ndjson"}
+                assert not (await client.post(f"/{index}/_bulk", content=body, headers=headers, timeout=60)).json()[
+                    "errors"
+                ]
+        await old.stop(old.nodes[0])
+        shutil.copytree(old.yml(old.nodes[0]).parents[1] / "data", destination)
+
+
+@dataclass
+class Site:
+    """The cluster, and a state directory. `root` uses the admin certificate, which no filter restricts."""
+
+    cluster: SecuredCluster
+    home: Path
+    root: httpx.Client
+
+    def adopt(self, account: tuple[str, str]) -> None:
+        (password := self.home / "password").write_text(account[1])
+        login = ("--user", account[0], "--password-file", str(password), "--ca", str(self.cluster.authority.file))
+        command(self.home, "cluster", "adopt", "shop", self.cluster.nodes[0].url, *login)
+
+    def grant_role(self, restriction: dict[str, Any], pattern: str = "boo*", *, hidden: bool = False) -> None:
+        """Define the role that ACCOUNT has in addition to all_access."""
+        permission = {"index_patterns": [pattern], "allowed_actions": ["read"], **restriction}
+        role = {"index_permissions": [permission], "hidden": hidden}
+        self.root.put(f"{SECURITY}/roles/extra", json=role).raise_for_status()
+        self.root.put(f"{SECURITY}/rolesmapping/extra", json={"users": [ACCOUNT[0]]}).raise_for_status()
+
+    def reindex(self) -> tuple[int, str, str]:
+        """Return the exit code, the output and the errors."""
+        output, errors = self.home / "output", self.home / "errors"
+        output.unlink(missing_ok=True)
+        errors.unlink(missing_ok=True)
+        words = ("reindex", "shop", "--for", TARGET, "--yes", "--json")
+        code = Shardlift(self.home, *words, output=output, errors=errors).wait(300)
+        return code, output.read_text(), errors.read_text()
+
+    def assert_intact(self, *copies: str) -> None:
+        """Each index has exactly its documents and accepts writes, and there are no other copies."""
+        for index, documents in DOCUMENTS.items():
+            self.root.put(f"/{index}/_doc/probe", json={}).raise_for_status()
+            self.root.delete(f"/{index}/_doc/probe?refresh=true").raise_for_status()
+            hits = self.root.get(f"/{index}/_search?size=2000").json()["hits"]["hits"]
+            assert {hit["_id"]: hit["_source"] for hit in hits} == documents
+        assert set(self.root.get("/*rebuilt-*?expand_wildcards=all").json()) == set(copies)
+
+
+def assert_refused(site: Site, evidence: str) -> None:
+    code, output, errors = site.reindex()
+    site.assert_intact()
+    assert code != 0
+    assert evidence in output + errors
+
+
+@pytest.mark.timeout(1800)
+def test_only_an_unfiltered_account_rebuilds_an_index(tmp_path: Path) -> None:
+    asyncio.run(create_old_indices(tmp_path / "data"))
+
+    def before_start(node: SecuredNode) -> None:
+        shutil.copytree(tmp_path / "data", node.home / "data", dirs_exist_ok=True)
+        settings = node.home / "config" / "opensearch.yml"
+        settings.write_text(settings.read_text() + SETTINGS)
+        add_reindex(node.home / "engine", RUNNING)
+
+    with secured_cluster(RUNNING, count=1, before_start=before_start) as cluster, real_home() as home:
+        tls = trusting(cluster.authority.file)
+        tls.load_cert_chain(cluster.folder / "certs/admin.pem", cluster.folder / "certs/admin.key")
+        with httpx.Client(base_url=cluster.nodes[0].url, verify=tls, timeout=60) as root:
+            site = Site(cluster, home, root)
+            user = {"password": ACCOUNT[1], "backend_roles": ["admin"]}
+            root.put(f"{SECURITY}/internalusers/{ACCOUNT[0]}", json=user).raise_for_status()
+            site.adopt(ACCOUNT)
+            for name, restriction in FILTERS.items():
+                site.grant_role(restriction)
+                assert_refused(site, f"{name} on boo* in the role extra")
+            site.grant_role(FILTERS["field masking"], hidden=True)
+            assert_refused(site, "cannot read the definitions of its roles extra")
+
+            # A filter on other indices is no obstacle. A template must not change the documents.
+            site.grant_role(FILTERS["field masking"], "orders-*")
+            root.put(
+                "/_template/all",
+                json={"index_patterns": ["rebuilt-*"], "mappings": {"_source": {"excludes": ["author"]}}},
+            ).raise_for_status()
+            assert_refused(site, "filters _source")
+            root.put(
+                "/_template/all", json={"index_patterns": ["rebuilt-*"], "settings": {"default_pipeline": "missing"}}
+            ).raise_for_status()
+            code, output, errors = site.reindex()
+            assert (code, f"cannot rebuild {PROTECTED_EMPTY}" in output + errors) == (1, True), output + errors
+            site.assert_intact("rebuilt-2-books")
+
+            root.delete(f"/{PROTECTED_EMPTY}").raise_for_status()
+            site.adopt(ADMIN)
+            code, output, _ = site.reindex()
+            assert (code, [one["subject"] for one in json.loads(output)["findings"]]) == (3, [PROTECTED])
+            site.assert_intact("rebuilt-2-books")
