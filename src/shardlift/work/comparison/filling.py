@@ -16,6 +16,8 @@ from shardlift.engine.protocol import Samples
 from shardlift.errors import EngineError
 from shardlift.model import BackupSeen
 from shardlift.model.comparison import Copied, Described, Request
+from shardlift.model.read_filters import ReadFilters
+from shardlift.text.readable import some
 from shardlift.text.remedy import advise
 from shardlift.work.comparison.bench import WORK_S, Bench, fine, path, refusal
 
@@ -25,13 +27,14 @@ _PLAIN_INDICES = "/_index_template/shardlift-copies"
 
 @dataclass(slots=True)
 class Filling:
-    """`backups`: by index. `repositories`: their definitions. `left_out`: why, by index."""
+    """`backups`: by index. `repositories`: their definitions. `filters`: the account's. `left_out`: why, by index."""
 
     bench: Bench
     samples: Samples
     engine: str
     backups: Mapping[str, BackupSeen]
     repositories: Mapping[str, Mapping[str, Any]]
+    filters: ReadFilters
     left_out: dict[str, str] = field(default_factory=dict)
     notes: list[str] = field(default_factory=list)
     _registered: dict[str, bool] = field(default_factory=dict)
@@ -61,7 +64,23 @@ class Filling:
             else:
                 self.left_out[name] = f"the sandbox cannot search its copy: {refusal(counted, {name})}"
         await self.bench.do("POST", "/_flush?expand_wildcards=all")
+        self._note_filters([described[one.index] for one in copied if not one.snapshot])
         return copied
+
+    def _note_filters(self, sampled: Sequence[Described]) -> None:
+        """Samples are read through the account's filters, and snapshots are not."""
+        known = self.filters.known
+        if filtered := [one.name for one in sampled if any(x.can_match((one.name, *one.aliases)) for x in known)]:
+            self.notes.append(
+                f"The samples of {some(filtered)} contain only the documents and fields that the account can read, "
+                f"because it has {some([str(one) for one in known])}"
+            )
+        # The printed roles have no filters, and may not read role definitions.
+        if sampled and (roles := [one for one in self.filters.unreadable_roles if not one.startswith("shardlift")]):
+            self.notes.append(
+                f"The samples may lack documents or fields, because Shardlift cannot check "
+                f"the roles {some(roles)} for filters"
+            )
 
     async def _restored(self, index: str) -> str:
         """Return the snapshot from which the index has come, empty if that is not possible."""

@@ -79,7 +79,8 @@ class Run:
             starting.cancel()
             await asyncio.gather(starting, return_exceptions=True)
         repositories = await self.engine.repository_definitions() if chosen.whole else {}
-        filling = Filling(bench, self.samples, self.target.engine, seen.backups, repositories)
+        filters = await self.engine.indices.read_filters()
+        filling = Filling(bench, self.samples, self.target.engine, seen.backups, repositories, filters)
         if not (copied := await filling.fill(chosen)):
             reasons = "; ".join(
                 f"{some(x.names, x.count)}: {x.reason}" for x in choice.omitted(filling.left_out.items())
