@@ -43,6 +43,7 @@ _RESTORES, _NO_ISM = "long/engines/test_application_restores.py::", "ISM, of whi
 _DELETED = f"{_RESTORES}test_deleted_indices_return_with_only_what_they_need"
 _DAMAGED = f"{_RESTORES}test_a_damaged_index_is_replaced_after_a_safety_snapshot"
 _ILM = f"{_RESTORES}test_ilm_is_suspended_only_where_it_would_delete"
+_EXISTING = "long/engines/test_existing_problems.py::"
 
 LEDGER: dict[str, Tried | Untried] = {
     # Requests of rules
@@ -58,11 +59,13 @@ LEDGER: dict[str, Tried | Untried] = {
     "hosts._rebuild": Tried(2, _RUNBOOK),
     "archived_settings.no_archived_settings": Tried(2, _ARCHIVED),
     "archived_settings.remove_all_archived": Tried(1, _ARCHIVED),
+    "leftovers._find_write_blocks": Tried(2, f"{_EXISTING}test_blocks_are_lifted"),
     "leftovers.allocation_enabled": Tried(2),
     "leftovers.cluster_writable": Tried(2, but="the move to a remote store, which needs a repository in the files"),
     "leftovers.foreign_excludes": Tried(2),
     "leftovers.removal": Tried(1),
     "leftovers.voting_exclusions_clean": Tried(1),
+    "placement._find_exhausted_limit": Tried(1, f"{_EXISTING}test_exhausted_shard_limits_are_raised"),
     "placement.closed_indices_replicated": Tried(2, _OLD, but="the deletion"),
     "placement.copies_fit": Tried(1),
     "placement.dangling_indices": Tried(2, f"{_CASES}test_a_dangling_index_is_imported_or_deleted"),

@@ -138,9 +138,12 @@ def test_kept_files_count_against_the_watermarks(free: int, data: int, severity:
         "nodes": (member(NAMES[0], disk_available_bytes=free),),
         "shards": (copy(NAMES[0], primary=True, size_bytes=data),),
     }
+    existing = [("disk_watermarks", WARN)] if severity is BLOCK else []  # the disk is above the high watermark
     findings = check_plan(with_downtime(1, **disk))
+    assert [(one.rule, one.severity) for one in findings[: len(existing)]] == existing
+    findings = findings[len(existing) :]
     assert [(one.severity, words in one.reason) for one in findings] == ([(severity, True)] if severity else [])
-    assert not found(with_downtime(1, chosen=frozenset(NAMES[:1]), **disk, **RESTART))
+    assert found(with_downtime(1, chosen=frozenset(NAMES[:1]), **disk, **RESTART)) == existing
 
 
 def test_a_transient_setting_must_not_hide_a_restriction() -> None:

@@ -13,6 +13,7 @@ from shardlift.model import (
     Finding,
     NodeSeen,
     Observation,
+    Severity,
     ShardCopy,
     Strategy,
     Version,
@@ -34,6 +35,12 @@ _DISK_USED_MAX = 0.80
 # From these releases on, a single data node above the high watermark gets no new index. Elasticsearch applies the
 # watermarks to it, and OpenSearch sets cluster.blocks.create_index.
 _FIRST_ENFORCED_ALONE = {EngineKind.ELASTICSEARCH: Version(8, 0, 0), EngineKind.OPENSEARCH: Version(2, 6, 0)}
+_MAKE_ROOM = (
+    "enlarge the disk; or, if it is large enough, raise the watermarks as persistent settings; or delete "
+    "unneeded indices"
+)
+
+_Watermark = Callable[[ClusterSettings, int], int | None]
 
 
 @dataclass(slots=True)
@@ -172,7 +179,9 @@ def disk_watermarks(rule_input: RuleInput) -> Iterator[Finding]:
     nodes may be that full for a while. Before a stop, they therefore only cause a warning, and the node itself blocks
     only if it keeps its data. With `--downtime`, transient watermarks are ignored, because the restart clears them. The
     rule then blocks if a replica could not be reassigned, or if the node would exceed the flood stage. On a single data
-    node, it blocks above the high watermark if the target version starts to enforce that watermark there.
+    node, it blocks above the high watermark if the target version starts to enforce that watermark there. It
+    warns if the disk already prevents writes or new indices, because Kibana and Dashboards then cannot start after an
+    upgrade.
     """
     settings = rule_input.seen.settings
     settings = replace(settings, transient={}) if rule_input.downtime else settings
@@ -185,8 +194,12 @@ def disk_watermarks(rule_input: RuleInput) -> Iterator[Finding]:
         needed = None if total is None else free_at_low(settings, total)
         if free is not None and needed is not None and free > needed:
             continue
+        existing = _find_existing_problem(rule_input, node, settings)
+        if existing is not None:
+            yield existing
         if rule_input.downtime:
-            yield from _full_after_restart(rule_input, node, settings)
+            after = _full_after_restart(rule_input, node, settings)
+            yield from (one for one in after if existing is None or one.severity is Severity.BLOCK)
             continue
         returns = rule_input.node is None or (rule_input.node.name == node.name and rule_input.strategy.keeps_data)
         yield (blocks if returns else warns)(
@@ -200,30 +213,63 @@ def disk_watermarks(rule_input: RuleInput) -> Iterator[Finding]:
         )
 
 
+def _is_above(node: NodeSeen, watermark: _Watermark, settings: ClusterSettings) -> bool:
+    free, total = node.disk_available_bytes, node.disk_total_bytes
+    needed = watermark(settings, total) if total and thresholds_enabled(settings) else None
+    return free is not None and needed is not None and free <= needed
+
+
+def _find_existing_problem(rule_input: RuleInput, node: NodeSeen, after: ClusterSettings) -> Finding | None:
+    """Return a warning if the disk prevents writes or new indices, both now and with the settings `after` the task."""
+
+    def stays_above(one: NodeSeen, watermark: _Watermark) -> bool:
+        return _is_above(one, watermark, rule_input.seen.settings) and _is_above(one, watermark, after)
+
+    def prevents_new_indices() -> bool:
+        data = [one for one in rule_input.seen.nodes if one.holds_data and not one.only_caches]
+        enforced = len(data) > 1 or node.version >= _FIRST_ENFORCED_ALONE[node.engine]
+        return enforced and all(stays_above(one, free_at_high) for one in data)
+
+    if rule_input.node is not None:
+        return None
+    if stays_above(node, free_at_flood_stage):
+        reason = "the disk is above the flood stage, so the indices on this node reject writes"
+    elif stays_above(node, free_at_high) and prevents_new_indices():
+        reason = "all data nodes are above the high watermark, so no index can be created"
+    else:
+        return None
+    return warns(
+        node.name,
+        reason=f"{reason}; applications such as Kibana and Dashboards may fail to start",
+        evidence=_room(node.disk_available_bytes, node.disk_total_bytes),
+        remedy=_MAKE_ROOM,
+    )
+
+
 def _full_after_restart(rule_input: RuleInput, node: NodeSeen, settings: ClusterSettings) -> Iterator[Finding]:
     """Yield what a full-cluster restart means for a node that is not known to be below the low watermark."""
     seen, free, total = rule_input.seen, node.disk_available_bytes, node.disk_total_bytes
     alone = len(expected_data(rule_input)) == 1
 
-    def is_above(watermark: Callable[[ClusterSettings, int], int | None], in_force: ClusterSettings = settings) -> bool:
-        needed = watermark(in_force, total) if total and thresholds_enabled(in_force) else None
-        return free is not None and needed is not None and free <= needed
+    def is_above(watermark: _Watermark, in_force: ClusterSettings = settings) -> bool:
+        return _is_above(node, watermark, in_force)
 
     replicated = any(sum(other.serving for other in seen.groups[copy.group]) > 1 for copy in seen.copies_on(node.name))
     if is_above(free_at_flood_stage) and not is_above(free_at_flood_stage, seen.settings):
         report, reason = blocks, "after the restart, the disk would be above the flood stage, which blocks all writes"
     elif is_above(free_at_low) and replicated:
         report, reason = blocks, "the disk is above the low watermark, so the node's replicas would stay unassigned"
-    elif alone:
+    elif alone and free is not None and total is not None:
         target = rule_input.image
         already = node.version >= _FIRST_ENFORCED_ALONE[node.engine] and is_above(free_at_high, seen.settings)
         if already or target.version < _FIRST_ENFORCED_ALONE[target.engine] or not is_above(free_at_high):
             return
         report, reason = blocks, "the disk is above the high watermark, so after the restart no index can be created"
     else:
+        refused = "writes" if alone else "replicas"
         report, reason = (
             warns,
-            "the disk usage is above the low watermark or unknown, so the node may not accept replicas",
+            f"the disk usage is above the low watermark or unknown, so the node may not accept {refused}",
         )
     transient = any(key.startswith(WATERMARK_LOW.partition("watermark")[0]) for key in seen.settings.transient)
     yield report(
@@ -231,8 +277,7 @@ def _full_after_restart(rule_input: RuleInput, node: NodeSeen, settings: Cluster
         reason=reason,
         evidence=f"{_room(free, total)}, {WATERMARK_LOW} is {watermark_low(settings)}"
         + (" without the transient settings, which the restart clears" if transient else ""),
-        remedy="enlarge the disk; or, if it is large enough, raise the watermarks as persistent settings; or delete "
-        "unneeded indices",
+        remedy=_MAKE_ROOM,
     )
 
 

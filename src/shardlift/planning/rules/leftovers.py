@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from shardlift.model import ALLOCATION_ENABLE, ClusterSettings, Finding, TaskKind
 from shardlift.model.finding import FindingTag
-from shardlift.planning.advice.changes import change_settings, lift_settings
+from shardlift.planning.advice.changes import change_indices, change_settings, lift_settings
 from shardlift.planning.allocation.filters import matches
 from shardlift.planning.allocation.limits import words
 from shardlift.planning.rules.rule_input import RuleInput, blocks, put_index, put_settings, warns
@@ -17,6 +17,10 @@ from shardlift.text.remedy import advise, join_remedies
 
 _INDEX_ENABLE = "index.routing.allocation.enable"
 READ_ONLY = ("cluster.blocks.read_only", "cluster.blocks.read_only_allow_delete")
+_CREATE_INDEX_BLOCK = "cluster.blocks.create_index"  # of OpenSearch
+_FLOOD_BLOCK, _READ_ONLY_BLOCK = "index.blocks.read_only_allow_delete", "index.blocks.read_only"
+_NEEDED_TO_START = (".kibana", ".opensearch_dashboards", ".security", ".opendistro_security")
+_FREE_DISK = "free up disk space if a node is above the high watermark, then "
 _STORE_MODE = "cluster.remote_store.compatibility_mode"  # of OpenSearch
 _BOOTSTRAP = frozenset({"cluster.initial_master_nodes", "cluster.initial_cluster_manager_nodes"})
 _EXCLUDE = "cluster.routing.allocation.exclude."
@@ -134,9 +138,11 @@ def cluster_writable(rule_input: RuleInput) -> Iterator[Finding]:
     """The cluster has no read-only block, and is not migrating to a remote store.
 
     With a block, the engine rejects settings updates. During the migration, it does not accept nodes of a newer
-    version.
+    version. The rule warns about blocks that can prevent Kibana, Dashboards or another application from starting:
+    `cluster.blocks.create_index`, the flood-stage block on an index, and a read-only Kibana or security index.
     """
     settings = rule_input.seen.settings
+    yield from _find_write_blocks(rule_input)
     for key in READ_ONLY:
         if settings.effective(key) == "true":
             # With a block, the engine accepts only a request that has exactly one setting.
@@ -152,6 +158,27 @@ def cluster_writable(rule_input: RuleInput) -> Iterator[Finding]:
             evidence=f"{_STORE_MODE} is mixed",
             remedy=advise("finish the migration, then {}", change_settings(settings, {_STORE_MODE: "strict"})),
         )
+
+
+def _find_write_blocks(rule_input: RuleInput) -> Iterator[Finding]:
+    settings, indices = rule_input.seen.settings, rule_input.seen.indices
+    after = replace(settings, transient={}) if rule_input.downtime else settings
+    if after.effective(_CREATE_INDEX_BLOCK) == "true":
+        yield warns(
+            reason="the cluster rejects new indices, so Dashboards cannot migrate its saved objects",
+            evidence=f"{_CREATE_INDEX_BLOCK} is true",
+            remedy=advise("{}{}", _FREE_DISK, lift_settings(settings, {_CREATE_INDEX_BLOCK: "false"})),
+        )
+    # A plain write block is no problem: Kibana sets it on the indices of its earlier versions.
+    needed = [index for index in indices if index.name.startswith(_NEEDED_TO_START)]
+    for key, candidates, first in ((_FLOOD_BLOCK, indices, _FREE_DISK), (_READ_ONLY_BLOCK, needed, "")):
+        if names := [index.name for index in candidates if index.settings.get(key) == "true" and not index.closed]:
+            yield warns(
+                some(names),
+                reason="these indices reject writes, so an application that writes to them at startup will fail",
+                evidence=f"{key} is true",
+                remedy=advise("{}{}", first, change_indices(names, {key: None})),
+            )
 
 
 def removal(settings: ClusterSettings, keys: Iterable[str]) -> str:

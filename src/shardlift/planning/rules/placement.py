@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 
 from shardlift.model import AWARE_OF, EngineKind, Finding, IndexSeen, Strategy, TaskKind, Version, forced_setting
 from shardlift.planning.advice.changes import change_settings, delete_index, drop_replicas, lift_settings
@@ -15,6 +16,9 @@ from shardlift.text.remedy import advise
 
 _SHARDS_MAX = "cluster.max_shards_per_node"
 _SHARDS_MAX_DEFAULT = 1000
+_CLUSTER_SHARDS_MAX = "cluster.routing.allocation.total_shards_limit"  # of OpenSearch
+_INDEX_SHARDS = 2  # one primary and its replica
+_MIGRATION_SHARDS = 10  # a migration of saved objects creates several indices
 _NEW_SHARDS_MIN = 100  # that the rollovers of a night may create
 _LIMIT_GROUP = "index.shard_limit.group"
 _FIRST_SHARDS_MAX = Version(7, 0, 0)  # 6.8 only logs that a limit is passed
@@ -130,7 +134,8 @@ def shard_limit_room(rule_input: RuleInput) -> Iterator[Finding]:
 
     Above that limit, no index can be created, so rollovers fail and clients lose writes. Elasticsearch 6.8 only logs a
     message, so there the rule warns, unless the limit would still be exceeded after the upgrade. With `--downtime`, all
-    nodes count.
+    nodes count. The rule also warns if the limit leaves no room for a new index after the task, or fewer than 10 shards
+    for the migration of Kibana or Dashboards.
     """
     settings, target, all_nodes = rule_input.seen.settings, rule_input.image, len(expected_data(rule_input))
     nodes = all_nodes if rule_input.downtime else evacuation_room(rule_input)
@@ -143,6 +148,7 @@ def shard_limit_room(rule_input: RuleInput) -> Iterator[Finding]:
         if not index.closed and index.settings.get(_LIMIT_GROUP) != "frozen"  # those have a limit of their own
     )
     if value.startswith("-") or (value.isdecimal() and int(value) * nodes >= shards):
+        yield from _find_exhausted_limit(rule_input, shards)
         return
     enforced = all(
         node.engine is EngineKind.OPENSEARCH or node.version >= _FIRST_SHARDS_MAX for node in rule_input.seen.nodes
@@ -150,12 +156,43 @@ def shard_limit_room(rule_input: RuleInput) -> Iterator[Finding]:
     lasting = not value.isdecimal() or int(value) * all_nodes < shards
     enforced |= lasting and (target.engine is EngineKind.OPENSEARCH or target.version >= _FIRST_SHARDS_MAX)
     report = blocks if enforced else warns
-    enough = change_settings(settings, {_SHARDS_MAX: -(-(shards + max(shards // 10, _NEW_SHARDS_MIN)) // nodes)})
+    enough = change_settings(settings, {_SHARDS_MAX: _suggest_limit(shards, nodes)})
     yield report(
         reason=f"{'after the restart' if rule_input.downtime else 'while a node is down'}, the cluster exceeds its "
         "shard limit, and no index can be created",
         evidence=f"{shards} shards of open indices on {nodes} data nodes, {_SHARDS_MAX} is {value}",
         remedy=advise("{}, which leaves room for new indices; or add a data node; or delete unneeded indices", enough),
+    )
+
+
+def _suggest_limit(shards: int, nodes: int) -> int:
+    return -(-(shards + max(shards // 10, _NEW_SHARDS_MIN)) // nodes)
+
+
+def _find_exhausted_limit(rule_input: RuleInput, shards: int) -> Iterator[Finding]:
+    """Yield a warning if too few shards are left after the task. A full-cluster restart clears transient limits."""
+    seen, target = rule_input.seen, rule_input.image
+    if target.engine is EngineKind.ELASTICSEARCH and target.version < _FIRST_SHARDS_MAX:
+        return
+    after = replace(seen.settings, transient={}) if rule_input.downtime else seen.settings
+    values = {
+        _SHARDS_MAX: after.effective(_SHARDS_MAX) or str(_SHARDS_MAX_DEFAULT),
+        _CLUSTER_SHARDS_MAX: after.effective(_CLUSTER_SHARDS_MAX) or "-1",
+    }
+    nodes = {_SHARDS_MAX: len(expected_data(rule_input)), _CLUSTER_SHARDS_MAX: 1}
+    totals = {key: int(value) * nodes[key] for key, value in values.items() if value.isdecimal()}
+    needed = _MIGRATION_SHARDS if any(index.name.startswith(".kibana") for index in seen.indices) else _INDEX_SHARDS
+    if not totals or min(totals.values()) >= shards + needed:
+        return
+    key = min(totals, key=totals.__getitem__)
+    cleared = " without the transient value" if rule_input.downtime and key in seen.settings.transient else ""
+    # One request raises both limits, because OpenSearch rejects a node limit above the cluster limit.
+    raised = {one: limit for one in totals if (limit := _suggest_limit(shards, nodes[one])) > int(values[one])}
+    yield warns(
+        reason="the shard limit leaves too little room for new indices; applications such as Kibana and Dashboards "
+        "may fail to start",
+        evidence=f"{shards} of {totals[key]} shards are in use, {key} is {values[key]}{cleared}",
+        remedy=advise("{}; or delete unneeded indices", change_settings(after, raised)),
     )
 
 

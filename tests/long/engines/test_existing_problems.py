@@ -1,0 +1,85 @@
+"""The check warns about a real node that already rejects writes, and each printed request makes it writable again."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Iterator
+from typing import Any
+
+import httpx
+import pytest
+
+from tests.engine.cluster import real_cluster
+from tests.remedies.reading import ways
+
+WATERMARKS = [f"cluster.routing.allocation.disk.watermark.{name}" for name in ("low", "high", "flood_stage")]
+RULES = {"disk_watermarks", "cluster_writable", "shard_limit_room"}
+WRITE = "/.kibana_1/_doc/1"
+
+
+@pytest.fixture(scope="module")
+def node() -> Iterator[httpx.Client]:
+    """One OpenSearch node with an index of Dashboards."""
+    starting = real_cluster(count=1)
+    with asyncio.Runner() as runner:
+        cluster = runner.run(starting.__aenter__())
+        try:
+            with httpx.Client(base_url=cluster.nodes[0].url, timeout=60) as client:
+                client.put("/.kibana_1", json={"settings": {"number_of_replicas": 0}}).raise_for_status()
+                yield client
+        finally:
+            runner.run(starting.__aexit__(None, None, None))
+
+
+def put_settings(node: httpx.Client, settings: dict[str, Any]) -> None:
+    node.put("/_cluster/settings", json={"persistent": settings}).raise_for_status()
+
+
+def check(shardlift, node: httpx.Client) -> list[dict[str, Any]]:
+    code, report, err = shardlift("check", str(node.base_url), "--to", "2.19.5", "--downtime", "--json")
+    assert code == 0, (report, err)
+    return [one for one in report["findings"] if one["rule"] in RULES]
+
+
+def follow_remedies(node: httpx.Client, findings: list[dict[str, Any]]) -> None:
+    for finding in findings:
+        for method, path, body in ways(finding["remedy"])[0].requests:
+            node.request(method, path, json=body).raise_for_status()
+
+
+def can_create_index(node: httpx.Client) -> bool:
+    created = node.put("/new").is_success
+    node.delete("/new")
+    return created
+
+
+def test_a_node_above_the_flood_stage(shardlift, node: httpx.Client) -> None:
+    put_settings(node, {"cluster.info.update.interval": "10s", **dict.fromkeys(WATERMARKS, "1pb")})
+    deadline_s = time.monotonic() + 120
+    while node.put(WRITE, json={}).status_code != 429:
+        assert time.monotonic() < deadline_s, "the engine did not block writes"
+        time.sleep(1)
+    findings = check(shardlift, node)
+    assert {(one["rule"], one["severity"]) for one in findings} == {
+        ("disk_watermarks", "warn"),
+        ("cluster_writable", "warn"),
+    }
+    put_settings(node, dict.fromkeys(WATERMARKS, "1kb"))
+    follow_remedies(node, findings)
+    assert (node.put(WRITE, json={}).is_success, can_create_index(node), check(shardlift, node)) == (True, True, [])
+
+
+def test_blocks_are_lifted(shardlift, node: httpx.Client) -> None:
+    node.put("/.kibana_1/_settings", json={"index.blocks.read_only": True}).raise_for_status()
+    put_settings(node, {"cluster.blocks.create_index.auto_release": False, "cluster.blocks.create_index": True})
+    assert (node.put(WRITE, json={}).is_success, can_create_index(node)) == (False, False)
+    follow_remedies(node, check(shardlift, node))
+    assert (node.put(WRITE, json={}).is_success, can_create_index(node), check(shardlift, node)) == (True, True, [])
+
+
+def test_exhausted_shard_limits_are_raised(shardlift, node: httpx.Client) -> None:
+    put_settings(node, {"cluster.max_shards_per_node": 2, "cluster.routing.allocation.total_shards_limit": 2})
+    assert not can_create_index(node)
+    follow_remedies(node, check(shardlift, node))
+    assert (can_create_index(node), check(shardlift, node)) == (True, [])
