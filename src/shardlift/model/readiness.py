@@ -9,6 +9,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
 
+from shardlift.model.authentication import AuthenticationMethod
+
 
 @dataclass(frozen=True, slots=True)
 class TemplateSeen:
@@ -72,7 +74,8 @@ class Readiness:
     valid; it may be that of a proxy. `open_searches`: the contexts of scrolls and points in time on each node that has
     any, one for each shard. `date_formats`: those in each template, only on Elasticsearch 6. `nested_documents`: only
     known before OpenSearch 2.12. `containers`: the nodes that run in one. `data_mounts`: by node name; only read if
-    there are containers. `endpoints`: the number of URLs through which Shardlift reaches the cluster.
+    there are containers. `endpoints`: the number of URLs through which Shardlift reaches the cluster. `authentication`:
+    the enabled authentication methods.
     """
 
     templates: tuple[TemplateSeen, ...] = ()
@@ -89,3 +92,4 @@ class Readiness:
     containers: frozenset[str] = frozenset()
     data_mounts: Mapping[str, tuple[DataMount, ...]] = field(default_factory=dict)
     endpoints: int | None = None
+    authentication: tuple[AuthenticationMethod, ...] | None = None

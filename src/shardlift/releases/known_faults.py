@@ -27,18 +27,24 @@ class KnownFault:
     index: str | None = None
     setting: str | None = None
     mapping: str | None = None
+    authentication: str | None = None
+    each_upgrade: bool = False
 
     def concerns(self, running: Collection[tuple[EngineKind, Version]], has: Collection[str]) -> bool:
-        """Return whether a cluster with these releases has the conditions of the fault.
+        """Return whether upgrading nodes from the `running` releases exposes the cluster to the fault.
 
-        `has`: its plugins, indices and field types, and its settings as `key=value`.
+        `has`: the cluster's plugins, indices, field types and authentication traits, and its settings as `key=value`.
         """
-        pair = self.running is None or any(
-            engine is self.engine and self.running[0] <= version < self.running[1] for engine, version in running
+        needs = self.plugin, self.index, self.setting, self.mapping, self.authentication
+        return any(self._affects(*release) for release in running) and all(
+            need is None or need in has for need in needs
         )
-        return pair and all(
-            need is None or need in has for need in (self.plugin, self.index, self.setting, self.mapping)
-        )
+
+    def _affects(self, engine: EngineKind, version: Version) -> bool:
+        def is_in(bounds: _Range) -> bool:
+            return engine is self.engine and bounds[0] <= version < bounds[1]
+
+        return (self.running is None or is_in(self.running)) and (self.each_upgrade or not is_in(self.target))
 
 
 def faults_of(engine: EngineKind, version: Version) -> tuple[KnownFault, ...]:

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from datetime import datetime
 
-from shardlift.model import Kept, TaskKind, TaskStatus
+from shardlift.model import Kept, Task, TaskKind, TaskStatus
 from shardlift.summary.data import Action, ActionKind, Fact, Step
 from shardlift.summary.failure import cause_of, first_failure
+from shardlift.summary.logins import remind_of_logins
 from shardlift.summary.phase import Phase
 from shardlift.summary.standing import Standing
 from shardlift.summary.wording import joined, message, named, sentence, size, text, when
@@ -53,8 +54,11 @@ def why_returned(standing: Standing) -> str:
     return text("The upgrade failed{} {}", where, NOTHING_LOST)
 
 
-def ways(standing: Standing) -> tuple[Step, ...]:
-    """Return the ways to end the time with kept files, as far as Shardlift would accept them now."""
+def ways(standing: Standing, upgrade: Task | None) -> tuple[Step, ...]:
+    """Return the ways to end the time with kept files, as far as Shardlift would accept them now.
+
+    `upgrade`: the task that saved them.
+    """
     cluster, task, kept = standing.cluster, standing.task, standing.cluster.kept
     if kept is None or task is None or cluster.busy_with is not None:
         return ()
@@ -69,9 +73,10 @@ def ways(standing: Standing) -> tuple[Step, ...]:
 
     well = standing.trouble is None and not standing.is_mixed and standing.phase is not Phase.FAILED
     well = well and (task.status is TaskStatus.SUCCESS or standing.seen.health is not None)
+    logins = remind_of_logins(upgrade, "first")
     free = Step(
         "To keep the new version, finalize the upgrade",
-        "This deletes the rollback data. Until then, nodes cannot be upgraded, moved or replaced.",
+        joined(("This deletes the rollback data. Until then, nodes cannot be upgraded, moved or replaced.", logins)),
         actions=action(ActionKind.FINALIZE, "Finalize"),
     )
     back = Step(

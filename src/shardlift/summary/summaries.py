@@ -13,6 +13,7 @@ from shardlift.summary.costs import costs
 from shardlift.summary.data import AuditRecord, Fact, Summary
 from shardlift.summary.failure import cause_of
 from shardlift.summary.kept_files import ways
+from shardlift.summary.logins import remind_of_logins
 from shardlift.summary.of_check import move_verdict, upgrade_verdict
 from shardlift.summary.of_cluster import idle_summary, path_summary, too_old, trouble_summary
 from shardlift.summary.of_comparison import last_comparison
@@ -20,6 +21,7 @@ from shardlift.summary.of_task import task_summary
 from shardlift.summary.phase import Phase
 from shardlift.summary.standing import Standing
 from shardlift.summary.standings import image_of, with_way_back
+from shardlift.summary.wording import joined
 from shardlift.watching.monitor import OLD_S, Reading
 from shardlift.work.checking.earlier_tasks import usual_node_s
 from shardlift.work.checking.reports import CheckReport
@@ -32,7 +34,7 @@ async def of_cluster(service: Service, standing: Standing, *more: Fact, may_act:
     if not standing.is_idle:
         return await of_work(service, standing, may_act=may_act, may_rebuild=may_rebuild)
     summary = idle_summary(standing, *more) if standing.trouble is None else trouble_summary(standing, may_act=may_act)
-    return replace(summary, way_back=ways(standing))
+    return replace(summary, way_back=ways(standing, await _find_kept_upgrade(service, standing)))
 
 
 async def of_work(
@@ -45,7 +47,15 @@ async def of_work(
 ) -> Summary:
     """Return the summary of a task or a path. The cluster's trouble comes first, unless the task explains it."""
     summary = await _of_work(service, standing, records, may_act=may_act, may_rebuild=may_rebuild)
-    return replace(summary, way_back=ways(standing))
+    return replace(summary, way_back=ways(standing, await _find_kept_upgrade(service, standing)))
+
+
+async def _find_kept_upgrade(service: Service, standing: Standing) -> Task | None:
+    """Return the upgrade whose rollback data the hosts have. A restart may have followed it."""
+    kept, task = standing.cluster.kept, standing.task
+    if kept is None:
+        return None
+    return task if task is not None and task.id == kept.task_id else await service.task(kept.task_id)
 
 
 async def _of_work(
@@ -63,7 +73,10 @@ async def _of_work(
         indices = len(old.rebuilds) + len(old.findings) if old else None
         return path_summary(standing, goal, may_act=may_act, may_rebuild=may_rebuild, old_indices=indices)
     assert task is not None, "all other phases have one"
-    return task_summary(standing, await records_of(service, task) if records is None else records, may_act=may_act)
+    summary = task_summary(standing, await records_of(service, task) if records is None else records, may_act=may_act)
+    if phase is Phase.APPROVAL and (logins := remind_of_logins(task, "on the canary before you approve it")):
+        return replace(summary, detail=joined((summary.detail, logins)))
+    return summary
 
 
 async def of_task_alone(service: Service, cluster: Cluster, task: Task) -> Summary:

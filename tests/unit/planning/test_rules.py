@@ -31,6 +31,7 @@ from shardlift.model import (
     Version,
     VotingSeen,
 )
+from shardlift.model.authentication import AuthenticationMethod
 from shardlift.model.readiness import DataMount
 from shardlift.planning.rules.kept_files import kept_files_fit
 from shardlift.planning.rules.lists import BATCH_RULES, NODE_RULES, PLAN_RULES, check_batches, check_node, check_plan
@@ -163,6 +164,7 @@ WARNS: dict[str, RuleInput] = {
     "jvm_options_fit": rule_input(
         operated=True, readiness=Readiness(hosts=(HostSeen(NAMES[0], {}, java=21, own_java=False),))
     ),
+    "logins_tested": rule_input(readiness=Readiness(authentication=(AuthenticationMethod("sso", "saml"),))),
     "others_in_order": rule_input(readiness=Readiness(), indices=(index(), index(".kibana_1"))),
     "wazuh_supported": rule_input(nodes=tuple(member(name, home="/usr/share/wazuh-indexer") for name in NAMES)),
     "graylog_supported": rule_input(indices=(index(), index("graylog_0"))),

@@ -304,6 +304,37 @@ def test_known_faults_depend_on_both_releases_and_on_plugins(
     assert all(one.evidence.startswith("https://") for one in found)
 
 
+@pytest.mark.parametrize(
+    ("running", "target", "plugin", "warns"),
+    [
+        (("3.6.0",), "3.8.0", "repository-s3", True),
+        (("3.6.0", "3.8.0"), "3.8.0", "repository-s3", True),
+        (("3.8.0",), "3.8.0", "repository-s3", False),
+        (("3.8.0",), "3.9.0", "repository-s3", False),
+        (("3.6.0",), "3.8.0", "opensearch-cross-cluster-replication", True),  # each upgrade triggers this one
+        (("3.8.0",), "3.8.0", "opensearch-cross-cluster-replication", False),
+    ],
+)
+def test_a_known_fault_is_only_reported_if_the_upgrade_causes_it(
+    running: tuple[str, ...], target: str, plugin: str, warns: bool
+) -> None:
+    plugins = (PluginSeen(plugin, running[0]),)
+    nodes = tuple(member(name, running[at % len(running)], plugins=plugins) for at, name in enumerate(NAMES))
+    found = check_plan(rule_input(nodes=nodes, image=replace(NEW, version=Version.parse(target))))
+    assert [one.severity for one in found if one.rule == "known_faults"] == [Severity.WARN] * warns
+
+
+@pytest.mark.parametrize("home", ["/usr/share/wazuh-indexer", "/usr/share/graylog-datanode/dist/opensearch"])
+def test_a_cluster_on_the_target_release_gets_no_warning_about_changing_it(home: str) -> None:
+    def count_findings(version: Version) -> int:
+        nodes = tuple(member(name, str(version), home=home) for name in NAMES)
+        settings = ClusterSettings({"xpack.monitoring.exporters.main.host": "x"})
+        findings = check_plan(rule_input(nodes=nodes, settings=settings, readiness=Readiness()))
+        return sum(one.rule in {"others_in_order", "wazuh_supported", "graylog_supported"} for one in findings)
+
+    assert (count_findings(Version(3, 3, 2)), count_findings(NEW.version)) == (2, 0)
+
+
 @pytest.mark.parametrize(("name", "asks"), [("repository-s3", False), ("analysis-icu", True)])
 def test_a_plugin_that_is_a_part_of_elasticsearch_8_needs_no_file(name: str, asks: bool) -> None:
     installed = replace(HOST.installed, package="elasticsearch", version="7.17.29")

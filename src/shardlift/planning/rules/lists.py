@@ -8,6 +8,7 @@ from dataclasses import replace
 from shardlift.model import Finding, Node, Strategy, TaskKind
 from shardlift.planning.rules import (
     archived_settings,
+    authentication,
     availability,
     backups,
     cluster_state,
@@ -37,6 +38,7 @@ _READINESS: tuple[Rule, ...] = (
     readiness.deprecations_resolved,
     removed_settings.no_removed_settings,
     readiness.security_documents_current,
+    authentication.logins_tested,
     readiness.clients_supported,
     write_clients.write_clients_supported,
     write_clients.date_formats_compatible,
@@ -132,6 +134,10 @@ _UPGRADES_ONLY = frozenset(
         *_READINESS,
     }
 )
+# Warnings about a change of release, which would be false if all nodes already run the target.
+_RELEASE_CHANGE_ONLY = frozenset(
+    {authentication.logins_tested, readiness.others_in_order, products.wazuh_supported, products.graylog_supported}
+)
 # Asked of an order, batch by batch.
 BATCH_RULES: tuple[Rule, ...] = (
     order.unavailable_budget,
@@ -221,6 +227,8 @@ def _asked(rule: Rule, rule_input: RuleInput) -> bool:
         return False
     if rule is returning.copies_can_return and rule_input.downtime:
         return rule_input.node is None
+    if rule in _RELEASE_CHANGE_ONLY and not readiness.find_old_releases(rule_input):
+        return False
     if rule is availability.data_nodes_minimum:
         return kind in _THREE_NODES
     return kind is TaskKind.UPGRADING or rule not in _UPGRADES_ONLY
@@ -232,6 +240,7 @@ def rules_held(rule_input: RuleInput, findings: Iterable[Finding]) -> tuple[str,
     judges: dict[Rule, object] = {
         **dict.fromkeys((*_READINESS, readiness.certificates_valid), ready),
         **dict.fromkeys((hosts.hosts_ready, next_start.node_can_start), reports),
+        authentication.logins_tested: ready and ready.authentication is not None,
         containers.data_outlives_container: ready and ready.data_mounts and not reports,
         containers.cluster_stays_reachable: ready and ready.containers and rule_input.cluster.id,
         containers.compose_project_ready: any(report.installed.kind == "compose" for report in reports),

@@ -6,14 +6,14 @@ import re
 from collections.abc import Iterator
 from datetime import timedelta
 
-from shardlift.model import Deprecation, EngineKind, Finding, HostSeen, Image, TaskKind
+from shardlift.model import Deprecation, EngineKind, Finding, HostSeen, Image, TaskKind, Version
 from shardlift.model.finding import FindingTag
 from shardlift.planning.advice.changes import change_indices
 from shardlift.planning.paths.versions import cannot_open
 from shardlift.planning.rules.leftovers import removal
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.releases.jvm_options import refused_options
-from shardlift.releases.known_faults import faults_of
+from shardlift.releases.known_faults import KnownFault, faults_of
 from shardlift.releases.removed_settings import removed_in
 from shardlift.text.printed import request
 from shardlift.text.readable import release_name, some
@@ -32,26 +32,46 @@ _FIRST_AFTER_XPACK_PREFIX = 7
 def known_faults(rule_input: RuleInput) -> Iterator[Finding]:
     """The target version has no known issue that affects this cluster.
 
-    An issue blocks if requests fail or nodes cannot join while both versions are running. Other issues are warnings.
-    The finding gives the source and a safer upgrade path, from `releases/known_faults.toml`.
+    An issue blocks if requests fail or nodes cannot join. Other issues are warnings. The finding gives the source and a
+    safer upgrade path, from `releases/known_faults.toml`. An issue that the running version already has is only
+    reported if the upgrade itself triggers it.
     """
-    image, nodes = rule_input.image, rule_input.seen.nodes
-    running = {(node.engine, node.version) for node in nodes}
+    ready = rule_input.seen.readiness
+    unknown = ready is None or ready.authentication is None
+    for fault in find_known_faults(rule_input, assume_authentication=unknown):
+        if unknown and fault.authentication is not None and fault.blocks:
+            continue  # an assumption must not block; `logins_tested` reports the issue
+        report = blocks if fault.blocks else warns
+        yield report(
+            reason=f"upgrading to {rule_input.image.reference} has a known issue: {fault.what}",
+            evidence=fault.source,
+            remedy=fault.better,
+        )
+
+
+def find_known_faults(rule_input: RuleInput, *, assume_authentication: bool) -> list[KnownFault]:
+    """Return the known issues of this upgrade. `assume_authentication`: include those of any authentication method."""
+    image, seen, ready = rule_input.image, rule_input.seen, rule_input.seen.readiness
     faults = faults_of(image.engine, image.version)
-    has = {plugin.name for node in nodes for plugin in node.plugins} | {one.name for one in rule_input.seen.indices}
+    has = {plugin.name for node in seen.nodes for plugin in node.plugins} | {one.name for one in seen.indices}
     for setting in {fault.setting for fault in faults if fault.setting is not None}:
         key, _, value = setting.partition("=")
-        if _in_force(rule_input, key, value) or any(one.settings.get(key) == value for one in rule_input.seen.indices):
+        if _in_force(rule_input, key, value) or any(one.settings.get(key) == value for one in seen.indices):
             has.add(setting)
-    has |= {"type=nested"} if rule_input.seen.readiness and rule_input.seen.readiness.nested_documents else set()
-    for fault in faults:
-        if fault.concerns(running, has):
-            report = blocks if fault.blocks else warns
-            yield report(
-                reason=f"upgrading to {image.reference} has a known issue: {fault.what}",
-                evidence=fault.source,
-                remedy=fault.better,
-            )
+    if ready is not None:
+        has |= {"type=nested"} if ready.nested_documents else set()
+        has |= {trait for method in ready.authentication or () for trait in method.traits}
+    if assume_authentication:
+        has |= {fault.authentication for fault in faults if fault.authentication is not None}
+    return [fault for fault in faults if fault.concerns(find_old_releases(rule_input), has)]
+
+
+def find_old_releases(rule_input: RuleInput) -> set[tuple[EngineKind, Version]]:
+    """Return the releases that the upgrade replaces. A node that is down is assumed to have the recorded release."""
+    cluster, target = rule_input.cluster, rule_input.image
+    releases = {(node.engine, node.version) for node in rule_input.seen.nodes}
+    releases |= {(cluster.engine, cluster.version)} if rule_input.repairs else set()
+    return releases - {(target.engine, target.version)}
 
 
 def _in_files(rule_input: RuleInput, key: str, value: str) -> list[str]:

@@ -17,6 +17,7 @@ from shardlift.server.web.routes.jobs import start_task
 from shardlift.server.web.visitors import Visit, Visitor, done
 from shardlift.service.tasks.way_back import WayBack
 from shardlift.summary.kept_files import losses
+from shardlift.summary.logins import remind_of_logins
 from shardlift.text.readable import release_name
 
 router = APIRouter()
@@ -77,5 +78,6 @@ async def _question(visit: Visitor, task: Task, what: str, form: Form) -> HTMLRe
         over_ssh=visit.service.backend.hosts(cluster).inspects,
         kept=kept,
         old=release_name(kept.release),
+        logins=remind_of_logins(await visit.task(kept.task_id), "first"),
         losses=losses(kept, visit.service.clock.now()),
     )

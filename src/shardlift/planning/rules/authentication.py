@@ -1,0 +1,56 @@
+"""The rule about authentication methods that Shardlift cannot test."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from shardlift.model import Finding
+from shardlift.planning.rules.readiness import find_known_faults
+from shardlift.planning.rules.rule_input import RuleInput, warns
+from shardlift.text.printed import named
+
+UNTESTED = "untested authentication methods: "
+_SECURITY_CONFIG = "/_security/api/securityconfig"
+
+
+def logins_tested(rule_input: RuleInput) -> Iterator[Finding]:
+    """Warns about authentication methods other than the engine's own user database, such as LDAP, SAML or JWT.
+
+    Shardlift only logs in with its own account, so an upgrade can succeed although users are locked out. Test each
+    listed method before you approve the canary or finalize the upgrade; Shardlift repeats the list at those points. On
+    OpenSearch, only an account with access to the security REST API can read the methods. Other accounts get a warning
+    that the methods are unknown.
+    """
+    ready = rule_input.seen.readiness
+    if ready is None:
+        return
+    if external := [method for method in ready.authentication or () if not method.internal]:
+        yield warns(
+            reason="Shardlift cannot test whether users can still log in after the upgrade",
+            evidence=UNTESTED + ", ".join(f"{named(method.name)} ({method.type})" for method in external),
+            remedy=_advise_test(rule_input),
+        )
+    for problem in (problem for path, problem in ready.unread.items() if path.endswith(_SECURITY_CONFIG)):
+        issues = [
+            f"{rule_input.image.reference} has a known issue: {fault.what} ({fault.source})"
+            for fault in find_known_faults(rule_input, assume_authentication=True)
+            if fault.authentication is not None
+        ]
+        yield warns(
+            reason="Shardlift cannot read which authentication methods are configured, and cannot test them",
+            evidence="; ".join((problem, *issues[:1])),
+            remedy="check again with an account whose role is in plugins.security.restapi.roles_enabled; or "
+            + _advise_test(rule_input),
+        )
+
+
+def _advise_test(rule_input: RuleInput) -> str:
+    if rule_input.canary:
+        when = "on the canary, before you approve it"
+    elif rule_input.keeps:
+        when = "before you finalize the upgrade"
+    elif rule_input.downtime:
+        when = "as soon as the cluster is back"
+    else:
+        when = "on the first upgraded node"
+    return f"log in with each method and run a search {when}"

@@ -1,0 +1,20 @@
+"""The reminder to test logins before an upgrade becomes irreversible."""
+
+from __future__ import annotations
+
+from shardlift.model import Task
+from shardlift.planning.rules.authentication import UNTESTED, logins_tested
+from shardlift.summary.wording import text
+
+
+def remind_of_logins(upgrade: Task | None, when: str) -> str:
+    """Return the authentication methods that the upgrade's check could not test. Empty if there were none."""
+    findings = () if upgrade is None else upgrade.plan.findings
+    found = next((one for one in findings if one.rule == logins_tested.__name__), None)
+    if found is None:
+        return ""
+    if found.evidence.startswith(UNTESTED):
+        return text(
+            "Shardlift has not tested logins with {}. Test them {}.", found.evidence.removeprefix(UNTESTED), when
+        )
+    return text("Shardlift could not read the authentication methods. Test that users can log in {}.", when)
