@@ -83,6 +83,23 @@ def on_database(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch)
         postgresql.server().drop(url)
 
 
+@pytest.fixture(scope="session", autouse=True)
+def shared_statements() -> Iterator[None]:
+    from tests.support.databases.compiled_statements import sharing_compiled_statements
+
+    with sharing_compiled_statements():
+        yield
+
+
+@pytest.fixture(autouse=True)
+def copied_schema(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Run the migrations for new SQLite databases once in each process, except in the tests of homes and the store."""
+    if request.path.parent.name not in {"config", "store"}:
+        from tests.support.databases.empty_database import copy_or_migrate
+
+        monkeypatch.setattr("shardlift.store.sqlite_schema._upgrade", copy_or_migrate)
+
+
 @pytest.fixture
 def fast_home() -> Iterator[Path]:
     """An empty home, in memory if the platform allows it: hundreds of journal writes need no disk."""

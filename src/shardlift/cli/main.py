@@ -15,14 +15,14 @@ import warnings
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
-from functools import partial
+from functools import cache, partial
 from importlib import import_module
 from pathlib import Path
 from typing import Annotated, Any
 
 import typer
 from typer.core import TyperGroup
-from typer.main import get_group
+from typer.main import get_command, get_group
 
 from shardlift.cli.connection.session import Session
 from shardlift.cli.display.output import INTERRUPTED, print_error, print_unexpected, say
@@ -85,6 +85,7 @@ class _Commands(TyperGroup):
         print_root_help(self, {name: summary for name, (_, summary) in COMMANDS.items()})
 
 
+@cache
 def load(name: str) -> Any:
     """Import a command of `COMMANDS`, and return it with its options and sub-commands."""
     place, summary = COMMANDS[name]
@@ -155,6 +156,11 @@ def root(
     context.obj.url = url or None
 
 
+@cache
+def _root_command() -> Any:
+    return get_command(app)
+
+
 def run(arguments: Sequence[str], session: Session | None = None) -> int:
     """Run one command and return its exit code. Never raise."""
     session = session or Session()
@@ -167,7 +173,7 @@ def run(arguments: Sequence[str], session: Session | None = None) -> int:
 def _run(arguments: Sequence[str], session: Session) -> int:
     as_json = "--json" in arguments
     try:
-        code = app(args=list(arguments), prog_name="shardlift", standalone_mode=False, obj=session)
+        code = _root_command()(args=list(arguments), prog_name="shardlift", standalone_mode=False, obj=session)
     except ShardliftError as error:
         print_error(error, as_json=as_json)
         return error.exit_code

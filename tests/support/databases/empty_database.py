@@ -8,7 +8,7 @@ from contextlib import closing
 from functools import cache
 from pathlib import Path
 
-from shardlift.store.sqlite_schema import migrate
+from shardlift.store.sqlite_schema import _upgrade, is_empty
 
 
 def copy_database(path: Path) -> None:
@@ -20,11 +20,24 @@ def copy_database(path: Path) -> None:
     path.write_bytes(_empty())
 
 
+def copy_or_migrate(path: Path) -> None:
+    """Replace `sqlite_schema._upgrade`: copy the result of the migrations into an empty file, and migrate any other."""
+    if not is_empty(path):
+        _upgrade(path)
+        return
+    with tempfile.TemporaryDirectory() as folder:
+        template = Path(folder) / path.name
+        copy_database(template)
+        with closing(sqlite3.connect(template)) as source, closing(sqlite3.connect(path)) as target:
+            source.backup(target)  # unlike a write to the file, this respects the locks of other connections
+            target.execute("PRAGMA journal_mode=WAL")
+
+
 @cache
 def _empty() -> bytes:
     with tempfile.TemporaryDirectory() as folder:
         path = Path(folder) / "shardlift.db"
-        migrate(path)
+        _upgrade(path)
         with closing(sqlite3.connect(path)) as database:
             database.execute("PRAGMA wal_checkpoint(TRUNCATE)")
         return path.read_bytes()
