@@ -246,8 +246,12 @@ class Journal:
             await set_wait(connection, task_id, waits, self.lease.clock.now())
 
     async def restored_keys(self, task_id: str) -> tuple[str, ...]:
-        """Return the settings that the task had changed and Shardlift has reverted, sorted."""
+        """Return the settings that the task had changed and Shardlift has reverted, sorted.
+
+        A setting whose row has a note was changed or removed by someone else, so Shardlift did not revert it.
+        """
         query = select(setting_change.c.key).where(
+            setting_change.c.layer.not_in(("persistent", "transient")) | (setting_change.c.note == ""),
             setting_change.c.task_id == task_id,
             setting_change.c.restored.is_(True),
             setting_change.c.key != "",

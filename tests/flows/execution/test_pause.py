@@ -108,6 +108,17 @@ async def test_a_task_that_pauses_at_once_changes_nothing(lab: Lab) -> None:
     assert lab.world.effects == []
 
 
+async def test_an_abort_does_not_call_another_clients_setting_restored(lab: Lab) -> None:
+    async def change_and_abort(task_id: str) -> None:
+        lab.world.persistent[REBALANCE] = "replicas"
+        await lab.service.abort(task_id)
+
+    task = await lab.submit(Strategy.IN_PLACE)
+    await drive_while(lab, task, 0, 10, change_and_abort)
+    (restored,) = (part for part in (await lab.task(task)).fail_message.split("; ") if "settings restored" in part)
+    assert (REBALANCE in restored, lab.world.persistent) == (False, {REBALANCE: "replicas"})
+
+
 async def test_abort_of_a_paused_task_reports_each_node(lab: Lab) -> None:
     lab.world.persistent[REBALANCE] = "primaries"
     task = await lab.submit(Strategy.IN_PLACE)
