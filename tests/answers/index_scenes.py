@@ -9,7 +9,8 @@ import pytest
 
 from shardlift.engine import calls, parse
 from shardlift.errors import EngineError
-from shardlift.model import WRITE_BLOCK, IndexBody
+from shardlift.model import WRITE_BLOCK, EngineKind, IndexBody
+from shardlift.model.read_filters import FilterKind, ReadFilter, ReadFilters
 from tests.answers.recording import ADMIN, READER
 from tests.answers.stage import Stage
 
@@ -46,6 +47,40 @@ async def scene_rebuild(stage: Stage) -> None:
     assert (await indices.read("books"), await indices.count("shelf")) == (None, 11)
     await indices.delete(NEW.name)
     await indices.delete(NEW.name)
+
+
+async def scene_read_filters(stage: Stage) -> None:
+    """Shard statistics count nested documents. Only OpenSearch's security plugin has filters without a license."""
+    indices = stage.admin.indices
+    assert await indices.read_filters() == ReadFilters()
+    if not stage.facts.since("7.0.0"):
+        return
+    await stage.index("books", {"number_of_shards": 2}, mappings={"properties": {"notes": {"type": "nested"}}})
+    assert not await indices.has_only_empty_documents("books")
+    await stage.do("PUT books/_doc/1?refresh=true", {})
+    assert await indices.has_only_empty_documents("books")
+    await stage.do("PUT books/_doc/2?refresh=true", {"notes": [{"page": 1}, {"page": 2}]})
+    assert not await indices.has_only_empty_documents("books")
+    assert (await indices.count("books"), await indices.count_stored("books", 2)) == (2, 4)
+    with pytest.raises(EngineError, match="2 of 3 primaries"):
+        await indices.count_stored("books", 3)
+    if not stage.facts.secured:
+        return
+    found = await stage.comparer.indices.read_filters()
+    if stage.facts.engine is EngineKind.ELASTICSEARCH:
+        assert found == ReadFilters()
+        return
+    assert (found.known, found.unreadable_roles, bool(found.unknown)) == ((), ("compare", "shardlift"), True)
+    api, patterns = "_plugins/_security/api", ["bo*"]
+    filters = {"dls": '{"match_none": {}}', "fls": ["~title"], "masked_fields": ["author"]}
+    await stage.do(f"PUT {api}/roles/filtered", {"index_permissions": [{"index_patterns": patterns, **filters}]})
+    await stage.do(f"PUT {api}/rolesmapping/filtered", {"users": ["admin"]})
+    assert await indices.read_filters() == ReadFilters(
+        tuple(ReadFilter(kind, ("bo*",), "filtered") for kind in FilterKind)
+    )
+    assert (await indices.count("books"), await indices.count_stored("books", 2)) == (0, 4)
+    await stage.do(f"DELETE {api}/rolesmapping/filtered")
+    await stage.do(f"DELETE {api}/roles/filtered")
 
 
 def _created(found: Any) -> int:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import shutil
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
@@ -62,6 +62,7 @@ class Site:
     cluster: SecuredCluster
     home: Path
     root: httpx.Client
+    indices: list[str] = field(default_factory=lambda: list(DOCUMENTS))
 
     def adopt(self, account: tuple[str, str]) -> None:
         (password := self.home / "password").write_text(account[1])
@@ -75,6 +76,9 @@ class Site:
         self.root.put(f"{SECURITY}/roles/extra", json=role).raise_for_status()
         self.root.put(f"{SECURITY}/rolesmapping/extra", json={"users": [ACCOUNT[0]]}).raise_for_status()
 
+    def put_template(self, body: dict[str, Any]) -> None:
+        self.root.put("/_template/copies", json={"index_patterns": ["rebuilt-*"], **body}).raise_for_status()
+
     def reindex(self) -> tuple[int, str, str]:
         """Return the exit code, the output and the errors."""
         output, errors = self.home / "output", self.home / "errors"
@@ -86,11 +90,11 @@ class Site:
 
     def assert_intact(self, *copies: str) -> None:
         """Each index has exactly its documents and accepts writes, and there are no other copies."""
-        for index, documents in DOCUMENTS.items():
+        for index in self.indices:
             self.root.put(f"/{index}/_doc/probe", json={}).raise_for_status()
             self.root.delete(f"/{index}/_doc/probe?refresh=true").raise_for_status()
             hits = self.root.get(f"/{index}/_search?size=2000").json()["hits"]["hits"]
-            assert {hit["_id"]: hit["_source"] for hit in hits} == documents
+            assert {hit["_id"]: hit["_source"] for hit in hits} == DOCUMENTS[index]
         assert set(self.root.get("/*rebuilt-*?expand_wildcards=all").json()) == set(copies)
 
 
@@ -119,28 +123,22 @@ def test_only_an_unfiltered_account_rebuilds_an_index(tmp_path: Path) -> None:
             user = {"password": ACCOUNT[1], "backend_roles": ["admin"]}
             root.put(f"{SECURITY}/internalusers/{ACCOUNT[0]}", json=user).raise_for_status()
             site.adopt(ACCOUNT)
+            site.grant_role(FILTERS["document-level security"])
+            assert_refused(site, f"cannot rebuild {PROTECTED_EMPTY}")  # it hides nothing, so only the rebuild notices
+            root.delete(f"/{PROTECTED_EMPTY}").raise_for_status()
+            site.indices.remove(PROTECTED_EMPTY)
             for name, restriction in FILTERS.items():
                 site.grant_role(restriction)
                 assert_refused(site, f"{name} on boo* in the role extra")
             site.grant_role(FILTERS["field masking"], hidden=True)
             assert_refused(site, "cannot read the definitions of its roles extra")
 
-            # A filter on other indices is no obstacle. A template must not change the documents.
-            site.grant_role(FILTERS["field masking"], "orders-*")
-            root.put(
-                "/_template/all",
-                json={"index_patterns": ["rebuilt-*"], "mappings": {"_source": {"excludes": ["author"]}}},
-            ).raise_for_status()
+            site.grant_role(FILTERS["field masking"], "orders-*")  # no obstacle for the other indices
+            site.put_template({"mappings": {"_source": {"excludes": ["author"]}}})
             assert_refused(site, "filters _source")
-            root.put(
-                "/_template/all", json={"index_patterns": ["rebuilt-*"], "settings": {"default_pipeline": "missing"}}
-            ).raise_for_status()
-            code, output, errors = site.reindex()
-            assert (code, f"cannot rebuild {PROTECTED_EMPTY}" in output + errors) == (1, True), output + errors
-            site.assert_intact("rebuilt-2-books")
 
-            root.delete(f"/{PROTECTED_EMPTY}").raise_for_status()
+            site.put_template({"settings": {"default_pipeline": "missing"}})
             site.adopt(ADMIN)
-            code, output, _ = site.reindex()
-            assert (code, [one["subject"] for one in json.loads(output)["findings"]]) == (3, [PROTECTED])
+            code, output, errors = site.reindex()
             site.assert_intact("rebuilt-2-books")
+            assert (code, [one["subject"] for one in json.loads(output)["findings"]]) == (3, [PROTECTED]), errors
