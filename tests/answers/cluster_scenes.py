@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from datetime import UTC, datetime, timedelta
 from functools import partial
@@ -11,12 +12,14 @@ import pytest
 
 from shardlift.engine import calls, parse
 from shardlift.engine.access import cluster_name
+from shardlift.engine.authentication import parse_domains, security_config_call
 from shardlift.engine.explain import setting_behind
 from shardlift.engine.readiness import lasting_searches
 from shardlift.engine.rest import answers_as
 from shardlift.errors import EngineError
 from shardlift.model import AWARE_OF, EXCLUDE_NAME, CopyState, EngineKind, Health, Move, Observation, Version
-from tests.answers.recording import READER
+from shardlift.model.authentication import AuthenticationMethod
+from tests.answers.recording import ADMIN, READER
 from tests.answers.stage import Stage
 
 RATE = "indices.recovery.max_bytes_per_sec"
@@ -149,6 +152,9 @@ def _readiness(stage: Stage, seen: Observation) -> None:
         assert path == f"certs/{stage.a}.pem"
         started = datetime.fromtimestamp((seen.nodes[0].started_at_ms or 0) / 1000, UTC)
         assert timedelta(days=89) < end - started < timedelta(days=91)
+    refused = facts.secured and facts.engine is EngineKind.OPENSEARCH
+    assert ready.authentication == (None if refused else ())
+    assert any(path.endswith("/securityconfig") for path in ready.unread) is refused
     assert ready.open_searches == {}
     assert (ready.date_formats, ready.nested_documents) == ({} if facts.since("7.0.0") else {"dates": ("YYYY",)}, False)
 
@@ -176,6 +182,16 @@ async def scene_security(stage: Stage) -> None:
         ready = (await stage.admin.observe(readiness=True)).readiness
         assert ready is not None
         assert ready.old_security is False, ready.unread  # OpenSearch 3 has neither the old format nor the route
+        # The default configuration also has disabled domains for LDAP, JWT, Kerberos, proxies and certificates.
+        internal = (AuthenticationMethod("basic_internal_auth_domain", "internal", internal=True),)
+        assert ready.authentication == internal
+        config = await stage.transports[ADMIN].ask(security_config_call("_opendistro"))
+        assert not {"password", "signing_key", "hosts"} & set(re.findall(r"\w+", str(config)))
+        for domains in config["config"]["dynamic"].values():
+            for domain in domains.values():
+                domain["http_enabled"] = True
+        types = {"internal", "kerberos", "proxy", "jwt", "clientcert", "ldap", "ldap roles"}
+        assert {method.type for method in parse_domains(config)} == types
 
 
 async def scene_adoption(stage: Stage) -> None:

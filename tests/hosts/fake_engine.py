@@ -247,6 +247,11 @@ def _describe_mount(path: str) -> Json:
     return {"mount": f"{point} ({device})", "type": kind}
 
 
+def _security_config() -> Json:
+    types = {"http_authenticator": {"type": "basic"}, "authentication_backend": {"type": "intern"}}
+    return {"config": {"dynamic": {"authc": {"basic_internal_auth_domain": {"http_enabled": True, **types}}}}}
+
+
 def _plugins(home: Path) -> list[Json]:
     found = []
     for file in sorted(home.glob("plugins/*/plugin-descriptor.properties")):
@@ -294,6 +299,7 @@ class Master:
             "GET /_recovery": dict,
             "POST /_flush": lambda: {"_shards": {"total": 1, "successful": 1, "failed": 0}},
             "GET /_plugins/_security/api/validate": lambda: {"message": "the configuration is already migrated"},
+            "GET /_plugins/_security/api/securityconfig": _security_config,
             "GET /_cat/nodes": lambda: "".join(f"{one['version']}\n" for one in self.node.members()),
         }
         for start, route in routes.items():

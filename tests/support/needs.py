@@ -80,6 +80,7 @@ libatomic = Program("libatomic for Playwright", "libatomic1", _find_libatomic)
 node = Program("Node.js", "nodejs npm", lambda: _on_path("npm")() and _on_path("node")())
 openssl = Program("OpenSSL", "openssl", _on_path("openssl"))
 postgresql = Program("PostgreSQL", "postgresql", _find_postgresql)
+slapd = Program("OpenLDAP's server", "slapd", _on_path("slapd"))
 ssh = Program("OpenSSH's client", "openssh-client", _on_path("ssh-agent"))
 _browser = Program("Chromium", "chromium fonts-dejavu-core", _on_path("chromium", "chromium-browser", "google-chrome"))
 
@@ -151,6 +152,7 @@ _PROGRAMS = {
     "shellcheck": (shellcheck,),
     "openssl": (openssl,),
     "postgresql": (postgresql,),
+    "slapd": (slapd,),
     "ssh": (ssh,),
 }
 

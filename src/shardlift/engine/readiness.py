@@ -1,4 +1,4 @@
-"""What only the check before an upgrade asks: up to four calls, whatever the size of the cluster.
+"""What only the check before an upgrade asks: a few calls, whatever the size of the cluster.
 
 Elasticsearch checks itself for the next major version. OpenSearch has no such call, so we read what rules need for it.
 A call that fails leaves its part unknown, because a login that may only read lacks some privileges.
@@ -12,6 +12,7 @@ from dataclasses import replace
 from datetime import datetime
 from typing import Any, TypeVar
 
+from shardlift.engine.authentication import find_api_prefix, parse_domains, parse_realms, security_config_call
 from shardlift.engine.calls import JVM_ARGUMENTS, MOUNTS, STATS, Ask, Call
 from shardlift.engine.parse import Json, data_mounts, flat_value, started_by_image
 from shardlift.errors import EngineError
@@ -71,7 +72,8 @@ async def read_readiness(ask: Ask, nodes: tuple[NodeSeen, ...], known: tuple[Tem
         optional(DATE_FORMATS, date_formats, wanted=elasticsearch and only_6),
         optional(NESTED, has_nested_documents, wanted=before_bug),
     )
-    found, hosts, expiry, agents, old_security = await asyncio.gather(
+    prefix = find_api_prefix(nodes)
+    found, hosts, expiry, agents, old_security, domains = await asyncio.gather(
         optional(DEPRECATIONS_6, deprecations_of_6, wanted=elasticsearch)
         if only_6
         else optional(DEPRECATIONS, deprecations, wanted=elasticsearch),
@@ -79,7 +81,9 @@ async def read_readiness(ask: Ask, nodes: tuple[NodeSeen, ...], known: tuple[Tem
         optional(CERTIFICATES, expiry_of, wanted=elasticsearch),
         optional(AGENTS, agents_of, wanted=elasticsearch),
         optional(SECURITY, is_old_security, wanted=secured),
+        optional(security_config_call(prefix or ""), parse_domains, wanted=prefix is not None),
     )
+    realms = None if hosts is None else parse_realms(hosts)
     return Readiness(
         templates=known,
         deprecations=found,
@@ -92,6 +96,7 @@ async def read_readiness(ask: Ask, nodes: tuple[NodeSeen, ...], known: tuple[Tem
         nested_documents=bool(nested),
         containers=frozenset(containers),
         data_mounts=mounts or {},
+        authentication=realms if prefix is None else domains,
     )
 
 

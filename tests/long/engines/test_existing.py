@@ -11,7 +11,7 @@ from tests.engine.secured import LOGIN, SecuredCluster, secured_cluster
 
 # Findings that a read-only login always gets. The test's Elasticsearch is a build without the check for 9.
 ALWAYS = {
-    "opensearch:2.19.4": [("bootstrap_over", "warn"), ("jvm_options_fit", "warn")],
+    "opensearch:2.19.4": [("bootstrap_over", "warn"), ("logins_tested", "warn"), ("jvm_options_fit", "warn")],
     "elasticsearch:8.19.0": [("bootstrap_over", "warn"), ("deprecations_resolved", "warn")],
 }
 

@@ -41,6 +41,8 @@ ONLY = {
     OS: {
         *("readiness.SECURITY", "readiness.is_old_security", "restores.MAY_DELETE", "restores.forbidden"),
         *("readiness.NESTED", "readiness.has_nested_documents"),
+        *("authentication.security_config_call", "authentication.parse_domains", "authentication._parse_type"),
+        *("authentication._select_enabled", "authentication._find_ldap_traits"),
         *("cluster_objects.ISM_POLICIES", "cluster_objects.ism_policies", *ISM_CLASSES),
     },
 }
@@ -66,6 +68,7 @@ FIELDS = {
     "data_stream_aliases": "DataStreamMetadata",
     "stored_scripts": "ScriptMetadata; long/engines/test_application_restores.py reads real ones",
     **dict.fromkeys(("index_lifecycle", "policies", "policy"), "IndexLifecycleMetadata; the same test"),
+    "rolesearch_enabled": "LDAPAuthorizationBackend; long/engines/test_logins.py reads a real one",
     "policy_id": "ExplainResponse of ISM",
     "failed_indices": "ISMStatusResponse",
     "reindex_required": "IndexDeprecationChecker",
