@@ -46,6 +46,16 @@ sudo cp -rn $home/config/. /etc/opensearch
 echo '{_UNIT}' | sudo tee /etc/systemd/system/opensearch.service
 """,
 }
+# Elasticsearch's packages leave a node running. OpenSearch's would stop it, so their scripts must not reach systemd.
+_REPLACE = {
+    "deb": f"sudo SYSTEMD_OFFLINE=1 apt-get -qqy -o Dpkg::Options::=--force-confold install opensearch={TARGET}",
+    "rpm": f"sudo SYSTEMD_OFFLINE=1 dnf -qy install opensearch-{TARGET}",
+    "archive": f"""
+sudo tar -xzf $releases/{archive_name("opensearch", TARGET)} -C /opt --no-same-owner
+sudo chown opensearch: /opt/opensearch-{TARGET}/logs
+sudo ln -sfn opensearch-{TARGET} /opt/opensearch
+""",
+}
 _SCRIPT = """
 set -e
 releases=/srv/share/{releases} home=/usr/share/opensearch
@@ -83,6 +93,12 @@ def add_fake_images(home: Path) -> None:
     """Add the archive and the extra plugin of TARGET to a state directory. Packages come from the hosts' sources."""
     for name in (archive_name("opensearch", TARGET), f"{PLUGIN}-{TARGET}.zip"):
         command(home, "image", "add", str(fakes() / name))
+
+
+def replace_release(books: Books, host: str, kind: str) -> None:
+    """Install TARGET on a host without Shardlift. The node keeps running its old version."""
+    script = f"set -e\nreleases=/srv/share/{fakes().name}\n{_REPLACE[kind]}\nsudo systemctl daemon-reload"
+    books.rack.run(host, script)
 
 
 def break_version(books: Books, version: str) -> None:

@@ -15,7 +15,18 @@ from typing import Protocol, TypeVar, cast
 
 from shardlift.errors import DriverError
 from shardlift.hosts.at_once import on_each
-from shardlift.model import Finding, ForcedZones, HostReport, Image, NewHost, Node, NodeSeen, PluginSeen, Rehearsal
+from shardlift.model import (
+    Finding,
+    ForcedZones,
+    HostReport,
+    Image,
+    NewHost,
+    Node,
+    NodeSeen,
+    PluginSeen,
+    Rehearsal,
+    Version,
+)
 from shardlift.model.comparison import Reply, Request, Room
 from shardlift.system.program import Ended
 
@@ -268,6 +279,10 @@ class Driver(Hosts):
         """Return the id of the image that the node's engine comes from. None if the node has no engine."""
 
     @abstractmethod
+    async def installed_version(self, node: Node) -> Version | None:
+        """Return the version that `start` would run, from the files on the host. None if the host cannot tell."""
+
+    @abstractmethod
     async def switch(self, node: Node, image: Image, *, key: str, fresh_data: bool) -> bool:
         """Give the stopped node the engine of this image, by one atomic rename. `fresh_data`: and an empty data folder.
 
@@ -424,7 +439,7 @@ class Keeper(Driver):
 
     @abstractmethod
     async def keep_release(self, node: Node, *, key: str) -> None:
-        """Keep the present package or engine, the plugins, the configuration and the keystore. The node may run.
+        """Keep the running package or engine, the plugins, the configuration and the keystore. The node may run.
 
         Shardlift calls it only before the `switch` of this key. Each call replaces what an earlier one has kept.
         """
@@ -438,8 +453,11 @@ class Keeper(Driver):
         """
 
     @abstractmethod
-    async def verify_kept(self, node: Node, *, key: str) -> None:
-        """Raise DriverError unless release and data are whole and unchanged, and belong to this very node."""
+    async def verify_kept(self, node: Node, *, key: str) -> Version | None:
+        """Raise DriverError unless release and data are whole and unchanged, and belong to this very node.
+
+        Return the version of the saved release, or None if the host cannot tell.
+        """
 
     async def rehearse_rollback(self, node: Node, *, key: str) -> Rehearsal:
         """Start the old release in a sandbox, with the files that a rollback would restore, and check its certificates.

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from shardlift.model.finding import Finding
+from shardlift.model.image import EngineKind, Version
 from shardlift.model.observation import PluginSeen
 
 
@@ -13,12 +14,27 @@ class Installed:
     """What the package manager says of a unit's engine. `kind`: deb, rpm, archive or compose.
 
     `state` is dpkg's word. Everything but `installed` needs a repair, which `install` does.
+    `engine_version`: from the engine's own files; empty if the host agent is too old to report it.
     """
 
     kind: str
     package: str
     version: str
     state: str
+    engine_version: str = ""
+
+    def find_next_version(self, engine: EngineKind) -> Version | None:
+        """Return the version that the next start would run. Other vendors' packages have their own version numbers."""
+        is_vendors = self.package in {engine, f"{engine}-oss"}
+        return parse_version(self.engine_version or (self.version if is_vendors else ""))
+
+
+def parse_version(text: str) -> Version | None:
+    """Return the version that a host has reported, or None if it has reported none."""
+    try:
+        return Version.parse(text)
+    except ValueError:
+        return None
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,7 +96,8 @@ class HostReport:
     `sendable`: versions with the file that Shardlift can send for them: deb, rpm, tar or the name of a plugin.
     `rehearsal`: None if nobody asked for one. `untried`: files that have changed since the engine's last start.
     `linked`: settings files that are symbolic links. `package_lock`: the process that has locked the package database.
-    `cannot_empty`: cause and remedy if the agent would refuse to empty the node.
+    `cannot_empty`: cause and remedy if the agent would refuse to empty the node. `cannot_restore`: the same if the
+    running version is no longer installed, and a revert, rejection or rollback could not restore it.
 
     Only a Compose service has `findings`, `diffs` (what an upgrade changes in files) and `publishes_port`.
 
@@ -121,6 +138,7 @@ class HostReport:
     linked: tuple[str, ...] = ()
     package_lock: str = ""
     cannot_empty: tuple[str, str] | None = None
+    cannot_restore: tuple[str, str] | None = None
     findings: tuple[Finding, ...] = ()
     diffs: tuple[str, ...] = ()
     publishes_port: bool = False

@@ -5,6 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from datetime import datetime
 
+from shardlift.model.image import Version
+
 
 @dataclass(frozen=True, slots=True)
 class Kept:
@@ -20,3 +22,7 @@ class Kept:
     release: str
     since: datetime
     size_bytes: int = 0
+
+    @property
+    def version(self) -> Version:
+        return Version.parse(self.release.partition(":")[2])

@@ -105,6 +105,7 @@ class NodePlan:
     change zones. It joins before the first of them stops, and leaves when the last one has rejoined.
 
     `leaving`: what the dry run expects to move off the node, None without a dry run. Only the ETA uses it.
+    `lacks_old_version`: the check has found that its host could not restore the version that it runs.
     """
 
     node_id: str
@@ -123,6 +124,7 @@ class NodePlan:
     spare_zone: str | None = None
     host: NewHost | None = None
     leaving: Leaving | None = None
+    lacks_old_version: bool = False
 
     @property
     def has_temporary_master(self) -> bool:

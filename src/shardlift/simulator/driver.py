@@ -18,7 +18,7 @@ from shardlift.hosts.protocol import (
     Restored,
     Stopped,
 )
-from shardlift.model import Image, NewHost, Node, PluginSeen, Rehearsal
+from shardlift.model import Image, NewHost, Node, PluginSeen, Rehearsal, Version
 from shardlift.simulator import folders, membership
 from shardlift.simulator.build import extra_node
 from shardlift.simulator.interceptors import Interceptor, NoInterceptor
@@ -100,6 +100,9 @@ class SimDriver(Machines, Provisioner, Keeper):
     async def current_image(self, node: Node) -> str | None:
         return self._node(node).image_id
 
+    async def installed_version(self, node: Node) -> Version | None:
+        return self._node(node).version
+
     async def switch(self, node: Node, image: Image, *, key: str, fresh_data: bool) -> bool:
         simulated = self._stopped(node)
         changed = False
@@ -178,8 +181,9 @@ class SimDriver(Machines, Provisioner, Keeper):
             folders.keep(world, simulated, simulated.kept[key])
         return size_bytes
 
-    async def verify_kept(self, node: Node, *, key: str) -> None:
+    async def verify_kept(self, node: Node, *, key: str) -> Version | None:
         self._tree(node, key)
+        return self._node(node).kept[key].version
 
     async def rehearse_rollback(self, node: Node, *, key: str) -> Rehearsal:
         simulated = self._node(node)

@@ -361,7 +361,8 @@ class _Teller:
         if row.node in standing.down:
             state = text("{} is down.", one)
         if standing.seen.health is None and left_down(self.task) and (since := down_since(self.task)):
-            state = text("The cluster went down {}, and is still down.", at_time(since, standing.now))
+            now = "is still down" if standing.seen.problem else "may still be down"
+            state = text("The cluster went down {}, and {}.", at_time(since, standing.now), now)
         detail = text("The {} has stopped. {}", self._noun, state)
         summary = self._summary(said, detail, third, act="Yes", why="The task does not continue automatically")
         todo = (*self._remedies(row), Step("Then retry the task", actions=(retry,)))

@@ -12,6 +12,7 @@ from unittest.mock import patch
 
 from shardlift.execution.context import Outcome, StepContext, StepFailedError
 from shardlift.execution.executor import Executor
+from shardlift.execution.host_work import by_driver
 from shardlift.execution.nodes import spare_nodes, stop_check
 from shardlift.execution.procedures.procedure import STEPS
 from shardlift.execution.procedures.rolling import Rolling
@@ -223,7 +224,10 @@ def restored_on_paper() -> Iterator[None]:
 
 @contextmanager
 def version_unchecked() -> Iterator[None]:
-    """The engine is not switched, and the rejoin accepts any version."""
+    """The engine is not switched, and the start and the rejoin accept any version."""
+
+    async def start(ctx: StepContext, node: Any) -> Any:
+        return await ctx.driver.start(node)
 
     async def joined(ctx: StepContext) -> Any:
         async for _ in ctx.rounds(300):
@@ -235,6 +239,7 @@ def version_unchecked() -> Iterator[None]:
     with (
         step(SubStep.NODE_REPLACEMENT, nothing),
         step(SubStep.CONFIGURATION_RESTORATION, nothing),
+        patch.object(by_driver, "start_planned_version", start),
         patch.object(cluster_rejoin, "_joined", joined),
     ):
         yield

@@ -157,11 +157,18 @@ def test_a_log_has_each_event_once_and_does_not_replay_what_was_done_before(caps
         "the task is at 1 of 2 nodes, task t1 (times in UTC)",
         "books-ess-esn-2-1: relocating 7 copies to other nodes",
         "books-ess-esn-2-1: stopped",
-        "books-ess-esn-2-1: rejoined after 5 min",
+        "books-ess-esn-2-1: started after 5 min",
+        "books-ess-esn-2-1: rejoined",
         "books-ess-esn-2-1: done, 2 of 2",
     ]
     steps = [line for line in log_of(capsys, *tasks, verbose=True) if "done in" in line]
     assert (len(steps), steps[0]) == (STEPS, "books-ess-esn-2-1: 0 Data migration: done in 1 min")
+
+
+def test_a_log_gives_the_version_that_the_node_has_reported(capsys) -> None:
+    task = a_task(done=STEPS)
+    rows = (replace(row, evidence={"version": "3.5.0"}) for row in task.steps)
+    assert "books-ess-esn-1-1: rejoined running 3.5.0" in log_of(capsys, a_task(), replace(task, steps=tuple(rows)))
 
 
 def test_a_log_says_why_nothing_moves(capsys) -> None:

@@ -53,5 +53,16 @@ async def test_the_oldest_agent_rehearses_without_metadata():
     assert host.calls == [["rehearse", UNIT, "opensearch", "3.4.0"]]
 
 
+async def test_the_agent_of_protocol_3_lacks_only_the_backup_of_a_replaced_version():
+    host = RestrictedHost("digest\tof 46806acb\nprotocol\t3\n")
+    agent = HostAgent(host)
+    await agent.require_current("move a node safely")
+    await agent.empty(KEY, UNIT)
+    await agent.backup(KEY, UNIT)
+    with pytest.raises(OutdatedAgentError):
+        await agent.require_restorable(UNIT, "2.19.4")
+    assert host.calls == [["empty", KEY, UNIT], ["backup", KEY, UNIT]]
+
+
 def test_the_agent_reports_the_current_protocol():
     assert f"\nPROTOCOL={PROTOCOL} ".encode() in program()

@@ -18,7 +18,9 @@ VIRTUAL_TIME = True
 
 NODE = replace(CLUSTER.nodes[0], image_id="opensearch:2.19.4")
 WAZUH = replace(
-    HOST, installed=Installed("deb", "wazuh-indexer", "4.14.2-1", "installed"), home="/usr/share/wazuh-indexer"
+    HOST,
+    installed=Installed("deb", "wazuh-indexer", "4.14.2-1", "installed", "2.19.4"),
+    home="/usr/share/wazuh-indexer",
 )
 
 

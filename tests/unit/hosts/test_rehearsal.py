@@ -13,6 +13,7 @@ from tests.support.clusters.observations import CLUSTER, HOST, NEW
 from tests.support.hosts.fake_agent import remote
 
 NODE = replace(CLUSTER.nodes[0], image_id="opensearch:2.19.4")  # like any node that Shardlift has adopted
+TARGET_INSTALLED = replace(HOST, installed=Installed("deb", "opensearch", str(NEW.version), "installed"))
 
 
 async def test_a_copy_starts_with_the_files_that_shardlift_would_write(tmp_path: Path) -> None:
@@ -132,10 +133,20 @@ async def test_each_node_rehearses_so_that_those_with_the_metadata_do(tmp_path: 
 
 
 async def test_a_node_on_the_target_needs_no_rehearsal(tmp_path: Path) -> None:
-    there = replace(HOST, installed=Installed("deb", "opensearch", str(NEW.version), "installed"))
-    agent, nodes = remote(tmp_path, inspect=[there])
-    assert (await nodes.inspect([NODE], NEW))[NODE.name].rehearsal is None
+    agent, nodes = remote(tmp_path, inspect=[TARGET_INSTALLED])
+    assert (await nodes.inspect([replace(NODE, image_id=NEW.reference)], NEW))[NODE.name].rehearsal is None
     assert agent.count("rehearse") == 0
+
+
+@pytest.mark.parametrize(("old", "restorable"), [(GOOD, True), (NO_MEMORY, True), (BROKEN, False)])
+async def test_both_versions_are_rehearsed_if_the_target_is_installed_but_not_running(
+    tmp_path: Path, old: Rehearsal, *, restorable: bool
+) -> None:
+    """A start with the installed version must not excuse the target's failure, because it is the same version."""
+    agent, nodes = remote(tmp_path, inspect=[TARGET_INSTALLED], read=[b"node.name: h1\n"], rehearse=[old, BAD, EMPTY])
+    report = (await nodes.inspect([NODE], NEW))[NODE.name]
+    assert [words[3] for words in agent.asked if words[0] == "rehearse"] == ["2.19.4", *[str(NEW.version)] * 2]
+    assert (report.rehearsal, report.cannot_restore is None) == (replace(BAD, refuses_metadata=True), restorable)
 
 
 async def test_settings_that_the_engine_refuses_are_found_before_the_node_stops(tmp_path: Path) -> None:

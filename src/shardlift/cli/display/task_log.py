@@ -56,17 +56,22 @@ class TaskLog:
                 self._once(row, reason, f"{name}: waiting for {reason}")
 
     def _event(self, row: Document) -> str:
-        followed, order, progress = self._followed, row["order"], row["progress"]
+        order, progress = row["order"], row["progress"]
         if row["status"] == StepStatus.FAILED:
             return f"{row['name']} failed: {row['desc']}"
         if row["status"] == StepStatus.RUNNING and order == SubStep.DATA_MIGRATION and progress.get("shards_left"):
             copies, left = count(progress["shards_left"], "copy", "copies"), progress.get("bytes_left")
             return f"relocating {copies}{f' ({size(left)})' if left else ''} to other nodes"
-        if not is_done(row):
-            return ""
+        return self._describe_result(row) if is_done(row) else ""
+
+    def _describe_result(self, row: Document) -> str:
+        followed, order = self._followed, row["order"]
         if order == SubStep.NODE_START:
-            version, away = followed.live.get("version"), followed.away(row["node"])
-            return f"rejoined{f' running {version}' if version else ''}{away and f' after {away}'}"
+            away = followed.away(row["node"])
+            return f"started{away and f' after {away}'}"
+        if order == SubStep.CLUSTER_REJOIN:
+            version = row["evidence"].get("version")  # as the node has reported it
+            return f"rejoined running {version}" if version else "rejoined"
         if order == SubStep.TASK_STATUS_UPDATE and row["node"] not in self._done:
             self._done.add(row["node"])
             return f"done, {len(self._done)} of {followed.task['nodes_total']}"

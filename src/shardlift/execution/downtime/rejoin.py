@@ -12,6 +12,7 @@ from shardlift.execution.downtime.state import UNREPAIRED, Downtime
 from shardlift.execution.nodes.ended_process import engine_ended
 from shardlift.execution.nodes.joining import JOIN_PAUSE_S
 from shardlift.execution.nodes.missing_member import lost_its_data, require_not_stray, why_missing
+from shardlift.execution.nodes.versions import start_planned_version
 from shardlift.execution.steps.cluster_rejoin import require_as_planned, return_clients
 from shardlift.execution.steps.node_start import node_start
 from shardlift.hosts.at_once import on_each
@@ -44,8 +45,8 @@ class Rejoin:
         reverts what the undo log still has.
         """
         if not ctx.policy.operated:
-            ctx.check_lease()
-            await on_each([node for node in self._downtime.nodes if node.name not in self._started], ctx.driver.start)
+            unstarted = [node for node in self._downtime.nodes if node.name not in self._started]
+            await on_each(unstarted, lambda node: start_planned_version(ctx, node))
             self._started.update(self._downtime.task.total)
         member = await self._all_joined(ctx)
         await require_as_planned(ctx, member)

@@ -17,6 +17,7 @@ from shardlift.execution.downtime.rejoin import Rejoin
 from shardlift.execution.downtime.repositories import record_exposed, repair_repositories
 from shardlift.execution.downtime.state import Downtime
 from shardlift.execution.host_work import host_work
+from shardlift.execution.nodes.versions import verify_rollback_data
 from shardlift.execution.steps.traffic_removal import traffic_removal
 from shardlift.model import Cluster, NodePlan, Plan, Policy, SubStep, Task, TaskKind, TaskStatus
 from shardlift.text.readable import some
@@ -115,7 +116,7 @@ class RollbackSteps:
             await require_same_nodes(ctx.cluster, ctx.engine, self._downtime.task.total)
             if not self._downtime.task.plan.automatic:
                 await record_exposed(ctx, self._downtime.journal, self._key)
-        await ctx.keeper.verify_kept(ctx.node, key=self._key)
+        await verify_rollback_data(ctx.keeper, ctx.node, self._key, ctx.image.version)
         return Outcome(
             f"The rollback data for {ctx.image.reference} is complete and unchanged.",
             {RAN: await ctx.hosts.process(ctx.node) is not None},

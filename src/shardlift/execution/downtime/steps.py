@@ -17,7 +17,9 @@ from shardlift.execution.steps.safety_check import safety_check
 from shardlift.execution.steps.traffic_removal import traffic_removal
 from shardlift.hosts.at_once import on_each
 from shardlift.model import Kept, SubStep
+from shardlift.text.printed import named
 from shardlift.text.readable import size, some
+from shardlift.text.remedy import advise
 
 _KEPT_BYTES = "kept_bytes"
 
@@ -153,7 +155,21 @@ class DowntimeSteps:
             for node in self._downtime.nodes:  # the load balancer may have restarted, and forgotten our changes
                 await traffic_removal(replace(ctx, node=node))
             await allocation_hold(ctx)
+        await self._require_planned_versions(ctx)
         await snapshots_end(ctx)
+
+    async def _require_planned_versions(self, ctx: StepContext) -> None:
+        """The saved version could not open the data of a node that has restarted with another one since the check."""
+        plan = self._downtime.task.plan
+        if plan.keeps is None:
+            return
+        planned = {node.name: node.from_version for node in plan.nodes}
+        for member in await ctx.engine.nodes():
+            if (version := planned.get(member.name)) and version != str(member.version):
+                raise StepFailedError(
+                    f"{named(member.name)} now runs {member.version}, so it could not be rolled back to {version}",
+                    remedy=advise("run `shardlift task abort {}`, and start the upgrade again", ctx.task_id),
+                )
 
 
 async def _stopped_by_others(ctx: StepContext) -> bool:

@@ -9,6 +9,7 @@ from shardlift.execution.host_work.note import note_for
 from shardlift.execution.nodes.ended_process import engine_ended
 from shardlift.execution.nodes.missing_plugins import missing_plugins
 from shardlift.execution.nodes.spare_nodes import take_over
+from shardlift.execution.nodes.versions import start_planned_version
 from shardlift.hosts.ssh.scripts import script_of
 from shardlift.model import Health, SubStep
 from shardlift.model.sub_step import STOPPING
@@ -132,7 +133,7 @@ class ByDriver:
 
     async def start(self, ctx: StepContext) -> Outcome:
         begun_s = ctx.clock.elapsed_s()
-        process = await ctx.driver.start(ctx.node)
+        process = await start_planned_version(ctx, ctx.node)
         await ctx.report({"waiting_for": "the engine to respond over HTTP", "pid": process.pid})
         look_at_s = 0.0
         async for _ in ctx.rounds(ctx.settings.boot_timeout_s, pause_last_s=BOOT_PAUSE_S):

@@ -34,7 +34,9 @@ async def observe_approval_wait(ctx: StepContext, canary: NodeSeen) -> Wait:
 
 
 async def _can_revert(ctx: StepContext) -> bool:
-    """Return whether the versions allow a rejection. Obstacles that an operator can remove do not count."""
+    """Return whether the versions allow a rejection. Passing obstacles, such as a node that is down, do not count."""
+    if ctx.plan.lacks_old_version:
+        return False
     # A spare node and a repaired node also run the new version.
     if ctx.restarts or ctx.plan.spare or ctx.upgraded_batches:
         return False

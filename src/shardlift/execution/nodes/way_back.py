@@ -12,6 +12,7 @@ import structlog
 
 from shardlift.errors import DriverError
 from shardlift.execution.context import StepContext
+from shardlift.execution.nodes.versions import start_planned_version
 from shardlift.hosts.protocol import CannotRevertError, HostUnreachableError, Revertible
 from shardlift.model import EngineKind, NewHost, SubStep, Version
 
@@ -69,9 +70,8 @@ async def _go_back(ctx: StepContext, driver: Revertible) -> WayBack | None:
 async def _start_again(ctx: StepContext) -> WayBack:
     """Start a node with the release that it had."""
     name = ctx.node.name
-    ctx.check_lease()
     try:
-        await ctx.driver.start(ctx.node)
+        await start_planned_version(ctx, ctx.node)
     except HostUnreachableError:
         raise
     except DriverError as error:
@@ -148,7 +148,7 @@ async def _revert(ctx: StepContext, driver: Revertible) -> WayBack:
             await ctx.driver.stop(ctx.node, timeout_s=ctx.settings.stop_timeout_s)
             await ctx.driver.switch(ctx.node, ctx.image, key=ctx.task_id, fresh_data=False)
             await ctx.driver.restore(ctx.node, ctx.image, key=ctx.task_id)
-        await ctx.driver.start(ctx.node)
+        await start_planned_version(ctx, ctx.node)
     except DriverError as error:
         note = f"{note}; {ctx.image.reference} also failed to start: {error.message}"
     return WayBack(returned=False, note=note)

@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 
 from shardlift.errors import DriverError, EngineError
 from shardlift.execution.context import StepContext
 from shardlift.execution.downtime.state import Downtime
+from shardlift.execution.nodes.versions import WrongRollbackVersionError, start_planned_version, verify_rollback_data
 from shardlift.execution.procedures.procedure import Recovery
 from shardlift.hosts.at_once import on_each
-from shardlift.model import Node, SubStep, TaskKind
+from shardlift.model import Kept, NodePlan, SubStep, TaskKind, Version
+from shardlift.model.host_report import parse_version
 from shardlift.text.readable import some
 from shardlift.text.remedy import advise
 
@@ -42,10 +44,12 @@ async def _is_unchanged(downtime: Downtime, ctx: StepContext) -> bool:
 
 
 async def _decide_rollback(downtime: Downtime, ctx: StepContext) -> Recovery:
-    if downtime.task.plan.keeps is None or not await downtime.journal.kept():
+    if downtime.task.plan.keeps is None or (kept := await downtime.journal.kept()) is None:
         return Recovery(("there is no rollback data, so the old version can only be recovered from a snapshot",))
     try:
-        why = await _why_not_back(downtime, ctx)
+        why = await _why_not_back(downtime, ctx, kept)
+    except WrongRollbackVersionError as error:
+        return Recovery((f"there is no rollback, because {error.message}",))
     except DriverError as error:
         why = error.message
     if why is None:
@@ -58,7 +62,7 @@ async def _decide_rollback(downtime: Downtime, ctx: StepContext) -> Recovery:
     return Recovery((f"there is no automatic rollback, because {why}", manual))
 
 
-async def _why_not_back(downtime: Downtime, ctx: StepContext) -> str | None:
+async def _why_not_back(downtime: Downtime, ctx: StepContext, kept: Kept) -> str | None:
     """Return None after it has stopped all nodes, if no engine has opened a shard copy since they were kept.
 
     Only the look after the stop is certain. The one before spares a cluster that serves its clients.
@@ -71,13 +75,13 @@ async def _why_not_back(downtime: Downtime, ctx: StepContext) -> str | None:
 
     if downtime.done(SubStep.CLUSTER_REJOIN) or await _has_master(ctx) or not await untouched():
         return written
-    await on_each(nodes, lambda node: keeper.verify_kept(node, key=key))
+    await on_each(nodes, lambda node: verify_rollback_data(keeper, node, key, kept.version))
     running = await downtime.running()
     ctx.check_lease()
     await on_each(nodes, lambda node: keeper.stop(node, timeout_s=ctx.settings.stop_timeout_s))
     if await untouched():
         return None
-    await _start(ctx, [node for node in nodes if node.name in running])
+    await _start(ctx, {node.name: {ctx.image.version} for node in nodes if node.name in running})
     return written
 
 
@@ -90,7 +94,8 @@ async def _has_master(ctx: StepContext) -> bool:
 async def _start_again(downtime: Downtime, ctx: StepContext) -> tuple[str, ...]:
     """Start the nodes with the release that they have had all the time. Return the problems."""
     nodes = downtime.nodes
-    if problems := await _start(ctx, nodes):
+    versions = {plan.name: _list_earlier_versions(downtime, ctx, plan) for plan in downtime.task.plan.nodes}
+    if problems := await _start(ctx, versions):
         return problems
     missing = list(downtime.task.total)
     async for _ in ctx.rounds(ctx.settings.boot_timeout_s):
@@ -107,15 +112,20 @@ async def _start_again(downtime: Downtime, ctx: StepContext) -> tuple[str, ...]:
     return (f"Shardlift restarted all nodes, but {some(missing)} did not join the cluster",)
 
 
-async def _start(ctx: StepContext, nodes: Sequence[Node]) -> tuple[str, ...]:
-    """Start each node whose host lets us, and return a line for each other one."""
+def _list_earlier_versions(downtime: Downtime, ctx: StepContext, plan: NodePlan) -> set[Version]:
+    """Return what the node may have run before the task. An interrupted rollback can have left either version."""
+    before = parse_version(plan.from_version) or ctx.cluster.version
+    return {before} if downtime.task.kind is TaskKind.UPGRADING else {before, ctx.image.version}
 
-    async def start(node: Node) -> str:
-        ctx.check_lease()
+
+async def _start(ctx: StepContext, versions: Mapping[str, Collection[Version]]) -> tuple[str, ...]:
+    """Start each of these nodes if its host has one of its versions, and return a line for each other one."""
+
+    async def start(name: str) -> str:
         try:
-            await ctx.driver.start(node)
+            await start_planned_version(ctx, ctx.cluster.node(name), versions[name])
         except DriverError as error:
-            return f"{node.name} failed to restart: {error.message}"
+            return f"{name} failed to restart: {error.message}"
         return ""
 
-    return tuple(filter(None, await on_each(nodes, start)))
+    return tuple(filter(None, await on_each(versions, start)))

@@ -156,7 +156,7 @@ async def require_as_planned(ctx: StepContext, seen: NodeSeen) -> None:
                 f"{seen.engine}:{seen.version}",
             )
             if ctx.restarts
-            else "check which engine its directory links to, then try again",
+            else f"stop the node, install {ctx.image.engine} {ctx.image.version} on its host, then try again",
         )
     if ctx.plan.canary and seen.reported_name:
         raise StepFailedError(

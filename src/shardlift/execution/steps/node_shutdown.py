@@ -6,6 +6,7 @@ from shardlift.execution.context import Outcome, StepContext, StepFailedError
 from shardlift.execution.host_work import host_work
 from shardlift.execution.nodes.spare_nodes import join_temporary_master
 from shardlift.execution.nodes.stop_check import why_not_stop
+from shardlift.execution.nodes.versions import require_same_version
 from shardlift.execution.shards.late_copies import LateCopies, move_late_copies
 from shardlift.hosts.at_once import on_each
 from shardlift.hosts.ssh.scripts import script_of
@@ -30,13 +31,14 @@ async def node_shutdown(ctx: StepContext) -> Outcome:
 
 
 async def require_means(ctx: StepContext) -> None:
-    """Check the script, the image, the package lock and the disk space while the node still runs."""
+    """Check the script, the installed version, the image, the package lock and the disk space before the stop."""
     if ctx.policy.script:
         script_of(ctx.policy.script)  # raises an error if it cannot be read
     if ctx.replaced and not ctx.policy.operated:
         if not await ctx.hosts.image_ready(ctx.image, ctx.node):
             await ctx.hosts.prepare(ctx.image)
         await ctx.driver.check_installation(ctx.node, ctx.image, key=ctx.task_id)
+    await require_same_version(ctx)
 
 
 async def _check_other_hosts(ctx: StepContext) -> None:

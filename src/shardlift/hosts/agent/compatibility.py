@@ -12,7 +12,9 @@ from shardlift.text.printed import command
 from shardlift.text.remedy import advise
 
 AGENT = "/usr/local/sbin/shardlift-host"
-PROTOCOL = 3
+PROTOCOL = 4
+SAFE_PROTOCOL = 3
+"""The oldest protocol that supports every task on a host whose installed version is the running one."""
 # These agents report only their digest.
 _RELEASED = {
     "c34546ce4e4525dbfaa7321cd168f71ecb77971d026d6ccb5d0061ad8751487b": 1,  # 3e474f9c
@@ -28,6 +30,7 @@ _FEATURES = (
     (3, "empty a node safely", "revertible data-paths empty discard"),
     (3, "rehearse a rollback", "rehearse-rollback"),
     (3, "check the package manager", "preflight"),
+    (4, "save a version that is running but no longer installed", "running"),
 )
 REQUIREMENTS = {verb: (protocol, purpose) for protocol, purpose, verbs in _FEATURES for verb in verbs.split()}
 """The first protocol in which a verb exists and is safe, and what it is for. Protocol 1 has all others."""

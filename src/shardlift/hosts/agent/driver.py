@@ -5,8 +5,10 @@ from __future__ import annotations
 import asyncio
 from abc import abstractmethod
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from contextlib import suppress
 
 from shardlift.errors import DriverError
+from shardlift.hosts.agent.compatibility import OutdatedAgentError
 from shardlift.hosts.agent.node import NodeAgent, UnitState, now_s
 from shardlift.hosts.configuration.change import Change
 from shardlift.hosts.configuration.moved_settings import without_bootstrap
@@ -74,7 +76,14 @@ class AgentDriver(Driver):
         for name in self.settings_files(node):
             if (own := await self.read(node, name)) is not None:
                 await asyncio.to_thread(SettingsFile, own, name)
+        if running := await self.find_replaced_version(node):
+            with suppress(OutdatedAgentError):  # the check has reported that this node cannot be reverted
+                return await self.agent(node).backup(key, self.unit(node), running)
         return await self.agent(node).backup(key, self.unit(node))
+
+    async def find_replaced_version(self, node: Node) -> str:  # noqa: ARG002
+        """Return the version that the node ran before the task if another one is installed, or else ""."""
+        return ""
 
     async def remove_bootstrap(self, node: Node, image: Image, *, key: str) -> list[Change]:
         """Remove the initial masters from the settings of a node that starts empty, and return the change, if any."""

@@ -9,10 +9,11 @@ from shardlift.config.home import path_part
 from shardlift.errors import DriverError
 from shardlift.hosts.activity import doing
 from shardlift.hosts.agent.driver import AgentDriver
-from shardlift.hosts.agent.node import Answer
+from shardlift.hosts.agent.node import Answer, for_running
 from shardlift.hosts.at_once import on_each
 from shardlift.hosts.protocol import HostUnreachableError, Keeper
-from shardlift.model import Node
+from shardlift.model import Node, Version
+from shardlift.model.host_report import parse_version
 
 _ASKED_S = 600.0
 _WORKED_S = 3600.0
@@ -25,7 +26,8 @@ class AgentKeeper(AgentDriver, Keeper):
         async def problem(node: Node) -> str:
             try:
                 with doing(node.name, "checking that it can store rollback data"):
-                    self._need_package(await self.agent(node).ask("keepable", self.unit(node), timeout_s=_ASKED_S))
+                    words = (*for_running(await self.find_replaced_version(node)), "keepable", self.unit(node))
+                    self._need_package(await self.agent(node).ask(*words, timeout_s=_ASKED_S))
             except HostUnreachableError:
                 raise
             except DriverError as error:
@@ -43,8 +45,8 @@ class AgentKeeper(AgentDriver, Keeper):
     async def keep_data(self, node: Node, *, key: str) -> int:
         return int((await self._kept("keep", key, node, "data")).text("bytes"))
 
-    async def verify_kept(self, node: Node, *, key: str) -> None:
-        await self._kept("verify", key, node)
+    async def verify_kept(self, node: Node, *, key: str) -> Version | None:
+        return parse_version((await self._kept("verify", key, node)).text("version"))
 
     async def data_untouched(self, node: Node, *, key: str) -> bool:
         return (await self._kept("untouched", key, node)).text("untouched") == "yes"
@@ -59,8 +61,9 @@ class AgentKeeper(AgentDriver, Keeper):
     async def free_kept(self, node: Node, *, key: str) -> None:
         await self._kept("free", key, node)
 
-    async def _kept(self, verb: str, key: str, node: Node, *words: str) -> Answer:
-        return await self.agent(node).ask(verb, rollback_key(key, node), self.unit(node), *words, timeout_s=_WORKED_S)
+    async def _kept(self, verb: str, key: str, node: Node, *words: str, running: str = "") -> Answer:
+        call = (*for_running(running), verb, rollback_key(key, node), self.unit(node), *words)
+        return await self.agent(node).ask(*call, timeout_s=_WORKED_S)
 
 
 def rollback_key(key: str, node: Node) -> str:

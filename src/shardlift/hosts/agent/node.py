@@ -85,9 +85,12 @@ class NodeAgent(ABC):
     async def process(self, unit: str) -> UnitProcess:
         return Answer(await self._call("process", unit)).process()
 
-    async def backup(self, key: str, unit: str) -> Backup:
-        """Save the configuration folder. It stays as it is once `install` or `write` has this key."""
-        answer = Answer(await self._call("backup", key, unit, timeout_s=300))
+    async def backup(self, key: str, unit: str, running: str = "") -> Backup:
+        """Save the configuration folder. It stays as it is once `install` or `write` has this key.
+
+        `running`: the version that the node runs, if it is no longer the installed one.
+        """
+        answer = Answer(await self._call(*for_running(running), "backup", key, unit, timeout_s=300))
         return Backup(answer.text("digest"), answer.texts("file"), answer.plugins(), answer.texts("link"))
 
     async def plugins(self, unit: str) -> tuple[PluginSeen, ...]:
@@ -148,6 +151,11 @@ class NodeAgent(ABC):
 
     def _checked(self, ended: Completed) -> bytes:
         return require_success(self.host.name, ended)
+
+
+def for_running(version: str) -> tuple[str, ...]:
+    """Return the arguments that make the next verb save this version instead of the installed one, if any."""
+    return ("running", version) if version else ()
 
 
 def require_success(host: str, ended: Completed) -> bytes:

@@ -18,11 +18,12 @@ from shardlift.hosts.agent.compatibility import (
     OPTIONAL_VERBS,
     PROTOCOL,
     REQUIREMENTS,
+    SAFE_PROTOCOL,
     OutdatedAgentError,
     read_protocol,
 )
 from shardlift.hosts.agent.moves import MoveAgent
-from shardlift.hosts.agent.node import CAUSE, Answer, joined, number, with_tool_error
+from shardlift.hosts.agent.node import CAUSE, Answer, for_running, joined, number, with_tool_error
 from shardlift.hosts.protocol import Completed, Host, HostUnreachableError
 from shardlift.model import HostReport, Installed, Rehearsal
 from shardlift.model.host_report import PasswordSource
@@ -36,7 +37,7 @@ _UPLOAD = """umask 077 && mkdir -p "${1%/*}" && cat >"$1.new" || exit
 test "$(sha256sum <"$1.new" | cut -c 1-64)" = "$2" && mv "$1.new" "$1" || exit 1"""
 PARTS = """head files arguments unit configured_paths next_start systemd guard data_entries data_paths staging sources
     installation packages deb rpm archive plugins keystore configuration restore_configuration restore install_job tidy
-    moves spare settle kept kept_release metadata rehearsal rollback_rehearsal ask sandbox main"""
+    moves spare settle kept kept_release running metadata rehearsal rollback_rehearsal ask sandbox main"""
 _NOTE_LINE_MAX = 2000  # as in shell/guard.sh
 _SECONDS = {"us": 1e-6, "ms": 1e-3, "s": 1, "min": 60, "h": 3600, "d": 86_400, "w": 604_800}
 
@@ -129,13 +130,17 @@ class HostAgent(MoveAgent):
         return replace(report, cannot_empty=(error.message, str(error.remedy)))
 
     async def require_current(self, purpose: str) -> None:
-        """Raise OutdatedAgentError unless the agent has the current protocol. `purpose` completes `too old to`."""
+        """Raise OutdatedAgentError unless the agent has SAFE_PROTOCOL. `purpose` completes `too old to`."""
         await self._call("version")
-        if self._selected.protocol < PROTOCOL:
+        if self._selected.protocol < SAFE_PROTOCOL:
             raise OutdatedAgentError(self.host.name, purpose)
 
     async def installed(self, unit: str) -> Installed:
         return _installed(Answer(await self._call("installed", unit)))
+
+    async def require_restorable(self, unit: str, running: str) -> None:
+        """Raise DriverError if programs or plugins of the running version, which is no longer installed, are lost."""
+        await self._call(*for_running(running), "restorable", unit)
 
     async def data_folders(self, unit: str) -> tuple[str, ...]:
         return Answer(await self._call("installed", unit)).texts("data")
@@ -280,7 +285,7 @@ class HostAgent(MoveAgent):
         """Run a verb as far as the agent's protocol allows."""
         selected, command, verb = self._selected, self._selected.command, words[0]
         required, purpose = REQUIREMENTS.get(verb, (1, ""))
-        if selected.protocol < PROTOCOL and verb != "process":  # the operator may have updated it since
+        if selected.protocol < max(required, SAFE_PROTOCOL) and verb != "process":  # it may have been updated since
             version = await self.host.as_root([*command, "version"], timeout_s=30)
             selected.protocol = read_protocol(Answer(version.stdout)) or selected.protocol
         if selected.protocol < required:
@@ -385,7 +390,7 @@ def _report(answer: Answer, unit: str) -> HostReport:
 
 
 def _installed(answer: Answer) -> Installed:
-    return Installed(answer.text("kind"), answer.text("package"), answer.text("version"), answer.text("state"))
+    return Installed(*map(answer.text, ("kind", "package", "version", "state", "engine_version")))
 
 
 def _seconds(text: str) -> float | None:

@@ -70,7 +70,7 @@ async def check_node(services: Services, sources: Sources, node: ComposeNode, ve
     elif running and await probe_node(docker, container) != node:
         evidence = f"the data was in {some(node.data_paths)}, and the port was {node.port}"
         yield block(service, "the node's paths, port or user have changed since adoption", evidence, _ADOPT_AGAIN)
-    elif drift := await check_drift(services, container, version):
+    elif drift := await check_drift(services, node, container, version):
         yield drift
     if lost := await _check_container_files(services, sources, node, container):
         yield lost
@@ -97,14 +97,15 @@ def _check_mounts(node: ComposeNode, container: Container) -> Iterator[Finding]:
             )
 
 
-async def check_drift(services: Services, container: Container, version: str) -> Finding | None:
+async def check_drift(services: Services, node: ComposeNode, container: Container, version: str) -> Finding | None:
     """Return a finding if `up -d` would recreate the container. `config --hash` is unreliable, so ask for a dry run."""
     docker, service = services.docker, container.service
     if await docker.find_image(container.image) not in {container.image_id, None}:
+        pulled = await services.images.read_version(container.image, node.home) or "an unknown version"
         return block(
             service,
             "the service's tag now refers to a different image than the running one",
-            f"{container.image} has moved since the container was created",
+            f"the container runs {version}, and {container.image} now contains {pulled}",
             advise("set its image to {}:{}, and run `docker compose up -d`", split_image(container.image)[0], version),
         )
     dry_run = docker.compose("--dry-run", "up", "--no-start", "--no-deps", "--no-build", "--pull", "never", service)

@@ -19,7 +19,7 @@ from shardlift.hosts.configuration.moved_settings import without_bootstrap
 from shardlift.hosts.protocol import Backup, CannotRevertError, ProcessSeen, Restored, Revertible, Sandbox, Stopped
 from shardlift.hosts.ssh.scripts import forget_script, run_script
 from shardlift.images.catalogue import Catalogue
-from shardlift.model import Image, Node, PluginSeen, Severity
+from shardlift.model import Image, Node, PluginSeen, Severity, Version
 from shardlift.system.program import Ended
 from shardlift.text.remedy import advise
 
@@ -129,6 +129,18 @@ class ComposeDriver(ComposeInspection, Revertible):
         if state.upgrade is None or service not in state.upgrade.nodes:
             return node.image_id
         return state.upgrade.release if state.is_switched(service) else state.upgrade.nodes[service].old_release
+
+    async def installed_version(self, node: Node) -> Version | None:
+        """A restart keeps the container and its image. A new container gets the image that the tag refers to now."""
+        services, place = self._services, self._get_place(node)
+        state, container = await services.state.read(), await services.find(place.service)
+        if container is not None and not container.is_held and place.service not in state.data_sources:
+            return await services.images.read_version(container.image_id, place.home)
+        if state.upgrade is not None and place.service in state.upgrade.nodes:
+            return None  # `start` requires the exact image of the plan
+        service = (await services.project.resolve())["services"].get(place.service, {})
+        image = service.get("image", f"{services.docker.project.name}-{place.service}")
+        return await services.images.read_version(image, place.home)
 
     async def switch(self, node: Node, image: Image, *, key: str, fresh_data: bool) -> bool:
         services, place = self._services, self._get_place(node)

@@ -10,6 +10,8 @@ from shardlift.errors import DriverError
 from shardlift.hosts.compose.docker import LONG_TIMEOUT_S, Docker
 from shardlift.hosts.compose.image_edits import ImageChange
 from shardlift.hosts.compose.project import Model
+from shardlift.model import Version
+from shardlift.model.host_report import parse_version
 
 _ENGINE_JAR = re.compile(r"(?m)^lib/(elasticsearch|opensearch)-(\d+\.\d+\.\d+)(?:-SNAPSHOT)?\.jar$")
 _RUN = ("docker", "run", "--rm", "--network=none", "--no-healthcheck", "--entrypoint=sh")
@@ -63,6 +65,12 @@ class Images:
             plugins, modules = (tuple(name for kind, name in found if kind == one) for one in ("plugins", "modules"))
             self._contents[image_id] = ImageContents(f"{engine[1]}:{engine[2]}" if engine else "", plugins, modules)
         return self._contents[image_id]
+
+    async def read_version(self, image: str, home: str) -> Version | None:
+        """Return the version of the image's engine. None if the image is not present, or has no engine."""
+        if await self._docker.find_image(image) is None:
+            return None
+        return parse_version((await self.read_contents(image, home)).release.partition(":")[2])
 
     async def read_default(self, image: str, path: str) -> bytes | None:
         """Return a file as the image ships it."""

@@ -85,7 +85,7 @@ class ComposeInspection(Hosts):
                 reports[node.name] = HostReport(unasked=error.explanation)
                 continue
             findings = tuple(checks.check_memory_mounts(place, container))
-            if drift := await checks.check_drift(self._services, container, report.installed.version):
+            if drift := await checks.check_drift(self._services, place, container, report.installed.version):
                 reason = "a restart keeps the container, so it does not apply changes in the Compose files"
                 findings += (replace(drift, severity=Severity.WARN, reason=reason),)
             obstacles = [(f"{one.reason}: {one.evidence}", one.remedy) for one in _list_blocking([report])]

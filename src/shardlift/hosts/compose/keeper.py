@@ -14,7 +14,7 @@ from shardlift.hosts.compose.rehearsal import ComposeRehearsal
 from shardlift.hosts.compose.state import State
 from shardlift.hosts.compose.switching import require_undoable, switch_back
 from shardlift.hosts.protocol import HostUnreachableError, Keeper
-from shardlift.model import Node, Rehearsal
+from shardlift.model import Node, Rehearsal, Version
 
 
 class ComposeKeeper(ComposeDriver, Keeper):
@@ -60,11 +60,14 @@ class ComposeKeeper(ComposeDriver, Keeper):
         helper = self._services.make_helper(place, await self._services.hold(place))
         return int((await helper.ask("keep", rollback_key(key, node), "data", timeout_s=3600)).text("bytes"))
 
-    async def verify_kept(self, node: Node, *, key: str) -> None:
+    async def verify_kept(self, node: Node, *, key: str) -> Version | None:
         await (await self._open_helper(node)).call("verify", rollback_key(key, node))
         upgrade = await self._require_upgrade(key)
         await require_undoable(self._services, upgrade)
-        await self._load_old_image(await self._services.state.read(), self._get_place(node).service)
+        place, state = self._get_place(node), await self._services.state.read()
+        await self._load_old_image(state, place.service)
+        plan = state.find_plan(place.service)
+        return None if plan is None else await self._services.images.read_version(plan.old_image_id, place.home)
 
     async def rehearse_rollback(self, node: Node, *, key: str) -> Rehearsal:
         services, place = self._services, self._get_place(node)

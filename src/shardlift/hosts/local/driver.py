@@ -7,7 +7,7 @@ import json
 import os
 import threading
 from collections import defaultdict
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from functools import partial
 from pathlib import Path
 from typing import TypeVar
@@ -27,7 +27,7 @@ from shardlift.hosts.local.this_machine import FolderAgent, ThisMachine, in_thre
 from shardlift.hosts.local.users import OTHERS, NodeUser, SystemUsers, owner
 from shardlift.hosts.protocol import Backup, ProcessSeen, Provisioner, Restored
 from shardlift.images.store import ImageStore
-from shardlift.model import EngineKind, Image, NewHost, Node, PluginSeen
+from shardlift.model import EngineKind, Image, NewHost, Node, PluginSeen, Version
 
 T = TypeVar("T")
 
@@ -168,6 +168,15 @@ class LocalDriver(AgentKeeper, Provisioner):
 
     async def current_image(self, node: Node) -> str | None:
         return await self._on(node, _current)
+
+    async def installed_version(self, node: Node) -> Version | None:
+        image_id = await self.current_image(node)
+        return None if image_id is None else await in_thread(lambda: self._store.unpacked(image_id).version)
+
+    async def keep_problems(self, nodes: Collection[Node]) -> Mapping[str, str]:
+        problem = "its engine link no longer points to the image that it is running; restore the link"
+        relinked = {node.name: problem for node in nodes if await self.current_image(node) != node.image_id}
+        return {**await super().keep_problems(nodes), **relinked}
 
     async def switch(self, node: Node, image: Image, *, key: str, fresh_data: bool) -> bool:
         engine = self._store.unpacked(image.id).path.absolute()

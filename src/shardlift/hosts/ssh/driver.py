@@ -19,6 +19,7 @@ from shardlift.hosts.moving.move import Files, Move, at, called_hosts, files_of,
 from shardlift.hosts.protocol import Foreseen, HostUnreachableError, Machines
 from shardlift.hosts.ssh.units import Units
 from shardlift.model import Access, Finding, ForcedZones, InstanceType, NewHost, Node, Severity
+from shardlift.model.installed_version import advise_reinstall_or_upgrade
 from shardlift.text.remedy import advise, join_remedies
 
 _PAUSE_S = 2.0
@@ -52,6 +53,12 @@ class RemoteHosts(Units, Machines):
                 f"the engine on {node.name} is installed from an archive, and Shardlift can only install packages on "
                 "another host",
                 remedy="prepare the host manually, and use --by-hand",
+            )
+        version = installed.find_next_version(release.engine) or release.version
+        if model is node and version != release.version:  # a failed move would start it on its old host
+            raise DriverError(
+                f"{node.name} cannot move: it runs {release.version}, and {version} is installed on its host",
+                remedy=advise_reinstall_or_upgrade(node.cluster_id, release.engine, release.version, version),
             )
         (folder, *_) = await self.agent(model).data_folders(unit)
         found = await self.agent_of(host).survey(model.address, folder)  # once: people wait for the answer

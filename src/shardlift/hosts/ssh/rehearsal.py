@@ -16,10 +16,13 @@ class Rehearser(Protocol):
     ) -> Rehearsal: ...
 
 
-async def rehearsed(agent: Rehearser, unit: str, present: str, image: Image, files: Mapping[str, bytes]) -> Rehearsal:
+async def rehearsed(
+    agent: Rehearser, unit: str, present: str | None, image: Image, files: Mapping[str, bytes]
+) -> Rehearsal:
     """Start a copy of the node with the image, these files and the node's metadata. `present`: its version now.
 
     Each start has a fresh copy of the metadata. What fails without it blocks, whatever happens with it.
+    `present` is None if that version is no longer installed. Then no start with it can excuse a failure.
     """
     package, target = str(image.engine), str(image.version)
     ended = await agent.rehearse(unit, package, target, files)
@@ -29,13 +32,15 @@ async def rehearsed(agent: Rehearser, unit: str, present: str, image: Image, fil
             ended = empty
         elif ended.starts is None:
             return replace(empty, unchecked=ended.cause) if empty.starts else ended
+        elif present is None:
+            return replace(ended, refuses_metadata=bool(empty.starts))
         else:
             again = await agent.rehearse(unit, package, present, {})
             if again.starts is False:
                 both = f"{ended.cause}; {present} does not start with a copy of the metadata either: {again.cause}"
                 return replace(empty, unchecked=both)
             return replace(ended, restarts=again.starts, refuses_metadata=bool(empty.starts))
-    if ended.starts is False:
+    if ended.starts is False and present is not None:
         again = await agent.rehearse(unit, package, present, {}, metadata=False)
         return replace(ended, restarts=again.starts)
     return ended

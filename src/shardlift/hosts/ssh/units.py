@@ -30,7 +30,7 @@ from shardlift.hosts.ssh.sandbox import UnitSandbox
 from shardlift.images.archive import digest, is_gzip
 from shardlift.images.catalogue import Catalogue
 from shardlift.images.store import ImageStore
-from shardlift.model import EngineKind, HostReport, Image, Node, Rehearsal, Version
+from shardlift.model import EngineKind, HostReport, Image, Installed, Node, Rehearsal, Version
 from shardlift.text.log_cause import cause_in
 from shardlift.text.remedy import advise
 
@@ -74,7 +74,11 @@ class Units(AgentKeeper, Revertible):
             with doing(node.name, "reading its installation and package repositories"):
                 seen = await self.agent_of(node.address).inspect(self.unit(node))
             report = replace(seen, sendable=self._images.extras.all(str(self.release(node).engine)))
-            if rehearse is None or report.installed.version == str(rehearse.version):
+            if self._is_replaced(node, report.installed):
+                async with turns[node.address]:
+                    problem = await self._find_restore_problem(node, report.installed, rehearse=rehearse is not None)
+                report = replace(report, cannot_restore=problem)
+            if rehearse is None or self._has(node, rehearse):
                 return report
             if report.installed.package != rehearse.engine:  # it would fetch the wrong package; the check blocks
                 return report
@@ -88,6 +92,31 @@ class Units(AgentKeeper, Revertible):
             return replace(report, rehearsal=rehearsal)
 
         return {node.name: report for node, report in zip(nodes, await on_each(nodes, on), strict=True)}
+
+    async def _find_restore_problem(
+        self, node: Node, installed: Installed, *, rehearse: bool
+    ) -> tuple[str, str] | None:
+        """Return cause and remedy if the running version, which is no longer installed, could not be restored.
+
+        The scripts of the other package may have converted the keystore or edited settings. Only a start shows that.
+        """
+        agent, unit, release = self.agent(node), self.unit(node), self.release(node)
+        package, version = str(release.engine), str(release.version)
+        try:
+            await agent.require_restorable(unit, version)
+            if not rehearse or installed.kind == "archive" or installed.package != package:
+                return None
+            with doing(node.name, f"rehearsing the start with {package}:{version}, which is no longer installed"):
+                await self.stage(node, installed.kind, package, version)
+                result = await agent.rehearse(unit, package, version, {})
+        except HostUnreachableError:
+            raise
+        except DriverError as error:
+            return error.message.removeprefix(f"{agent.host.name}: "), error.remedy or "fix that"
+        if result.starts is not False:
+            return None
+        cause = f"{version} no longer starts with the node's files: {result.cause}"
+        return cause, "restore the files that were changed when its package was replaced"
 
     async def inspect_start(self, nodes: Collection[Node]) -> Mapping[str, HostReport]:
         async def on(node: Node) -> HostReport:
@@ -116,7 +145,8 @@ class Units(AgentKeeper, Revertible):
         except DriverError as error:  # only a person can decide what the file should say
             return Rehearsal(starts=False, cause=error.explanation)
         files = {name: change.content for name, change in changes.items()}
-        ended = await rehearsed(self.agent(node), self.unit(node), report.installed.version, image, files)
+        present = None if self._is_replaced(node, report.installed) else report.installed.version
+        ended = await rehearsed(self.agent(node), self.unit(node), present, image, files)
         links = (
             f"{name} is a symbolic link, and will be replaced by an edited copy"
             for name in report.linked
@@ -282,6 +312,18 @@ class Units(AgentKeeper, Revertible):
         except NotFoundError:  # the catalogue need not know what a host has
             return reference
 
+    async def installed_version(self, node: Node) -> Version | None:
+        return (await self.agent(node).installed(self.unit(node))).find_next_version(self.release(node).engine)
+
+    async def find_replaced_version(self, node: Node) -> str:
+        installed = await self.agent(node).installed(self.unit(node))
+        return str(self.release(node).version) if self._is_replaced(node, installed) else ""
+
+    def _is_replaced(self, node: Node, installed: Installed) -> bool:
+        """Whether the installed version differs from the one that the node reported before the task."""
+        release = self.release(node)
+        return installed.find_next_version(release.engine) not in {None, release.version}
+
     async def switch(self, node: Node, image: Image, *, key: str, fresh_data: bool) -> bool:
         """Install the staged package, unless the node has this release already."""
         if fresh_data:
@@ -418,9 +460,10 @@ class Units(AgentKeeper, Revertible):
     async def keep_release(self, node: Node, *, key: str) -> None:
         """If the host does not have its package any more, bring it there first."""
         async with self._turns[node.address]:
-            for kind, package, version in (await self._kept("keep", key, node, "release")).rows("lacks"):
+            keep = partial(self._kept, "keep", key, node, "release", running=await self.find_replaced_version(node))
+            for kind, package, version in (await keep()).rows("lacks"):
                 await self.stage(node, kind, package, version)
-                if (await self._kept("keep", key, node, "release")).rows("lacks"):
+                if (await keep()).rows("lacks"):
                     raise DriverError(f"{package}:{version} has disappeared from {node.name}", remedy="retry")
 
     async def return_to_kept(self, node: Node, *, key: str, attempt: str) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from shardlift.model import Finding, Node, NodePlan, NodeSeen, Plan, Severity, Strategy
+from shardlift.model.finding import FindingTag
 from shardlift.planning.plan.batches import make_batches
 from shardlift.planning.plan.canary import canary_warnings
 from shardlift.planning.plan.downtime import downtime_plan
@@ -28,7 +29,13 @@ def plan_upgrade(rule_input: RuleInput) -> tuple[Plan | None, tuple[Finding, ...
     findings += check_batches(replace(rule_input, budget=max(map(len, batches), default=1)), batches)
     if any(finding.severity is Severity.BLOCK for finding in findings):
         return None, findings
-    return plan, findings
+    return _mark_unrestorable(plan, findings), findings
+
+
+def _mark_unrestorable(plan: Plan, findings: tuple[Finding, ...]) -> Plan:
+    lacking = {finding.subject for finding in findings if finding.tag is FindingTag.NO_OLD_PACKAGE}
+    marked = (tuple(replace(node, lacks_old_version=node.name in lacking) for node in batch) for batch in plan.batches)
+    return replace(plan, batches=tuple(marked)) if lacking else plan
 
 
 def draft_plan(rule_input: RuleInput) -> Plan:

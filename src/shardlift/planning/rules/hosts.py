@@ -235,7 +235,9 @@ def hosts_ready(rule_input: RuleInput) -> Iterator[Finding]:
     yield from _engines_apart(rule_input)
     for name, host in rule_input.hosts.items():
         if name in nodes and host.installed.kind != "compose":  # see `compose_project_ready`
-            yield from _package_obtainable(name, host, rule_input.image)
+            member = rule_input.seen.node(name)
+            running = str(member.version) if member else host.installed.version
+            yield from _package_obtainable(name, host, rule_input.image, running)
             yield from _plugins_obtainable(name, host, rule_input.image)
             yield from host_quiet(name, host, rule_input)
             if host.package_lock:
@@ -301,7 +303,7 @@ def _engines_apart(rule_input: RuleInput) -> Iterator[Finding]:
             )
 
 
-def _package_obtainable(name: str, host: HostReport, image: Image) -> Iterator[Finding]:
+def _package_obtainable(name: str, host: HostReport, image: Image, running: str) -> Iterator[Finding]:
     kind, version = host.installed.kind, str(image.version)
     offered = {*host.offered, *(number for number, file in host.sendable if file == kind)}
     if kind == "archive":
@@ -328,11 +330,11 @@ def _package_obtainable(name: str, host: HostReport, image: Image) -> Iterator[F
             evidence=host.source_problem,
             remedy="repair or remove that repository",
         )
-    if host.installed.version not in offered:
+    if running not in offered and host.cannot_restore is None:  # `node_can_start` reports that
         yield warns(
             name,
             reason="the package repository no longer has the current version, so the node cannot be reverted",
-            evidence=f"{host.installed.version} is missing; available versions: {', '.join(host.offered[-5:])}",
+            evidence=f"{running} is missing; available versions: {', '.join(host.offered[-5:])}",
             remedy=advise(
                 "add that package to Shardlift (`shardlift image add FILE`), or accept that a failed node will need"
                 " manual repair"

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 from shardlift.model import EngineKind, Finding, HostReport, TaskKind
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
+from shardlift.planning.rules.versions import check_installed_version
 from shardlift.text.printed import command
 from shardlift.text.readable import some
 from shardlift.text.remedy import advise
@@ -25,6 +26,10 @@ def node_can_start(rule_input: RuleInput) -> Iterator[Finding]:
 
     It also blocks a task that empties a node if a file system is mounted inside the engine's data, or the host agent is
     too old. Before an upgrade with a canary, that is a warning, because only a rejection empties the node.
+
+    If the installed version is not the running one, the rule blocks every task that would start the node without
+    upgrading it. An upgrade gets a warning, and a second one if the running version could not be restored. See
+    `shardlift docs hosts#installed-and-running-versions`.
     """
     stopping = {node.name for node in rule_input.to_stop}
     for name, host in rule_input.hosts.items():
@@ -39,6 +44,7 @@ def node_can_start(rule_input: RuleInput) -> Iterator[Finding]:
                 remedy="fix the cause and check again, because the task also needs that host",
             )
             continue
+        yield from check_installed_version(name, host, rule_input)
         yield from _password_found(name, host, rule_input)
         if rule_input.kind is TaskKind.UPGRADING:  # it has `hosts_ready` and the rehearsal
             continue

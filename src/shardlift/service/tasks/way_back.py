@@ -10,6 +10,7 @@ from shardlift.errors import DriverError, EngineError, RefusedError
 from shardlift.execution.backend import Backend
 from shardlift.execution.downtime.rollback import require_same_nodes, rollback_of
 from shardlift.execution.kept_files import free_kept_files
+from shardlift.execution.nodes.versions import verify_rollback_data
 from shardlift.hosts.activity import Activities
 from shardlift.hosts.at_once import on_each
 from shardlift.hosts.protocol import Keeper, able
@@ -81,14 +82,20 @@ class WayBack:
         async with self._backend.engine(cluster) as engine:
             await require_same_nodes(cluster, engine, upgrade.total)
         try:
-            await on_each(cluster.nodes, lambda node: keeper.verify_kept(node, key=kept.task_id))
+            known = await on_each(
+                cluster.nodes, lambda node: verify_rollback_data(keeper, node, kept.task_id, kept.version)
+            )
         except DriverError as error:
             raise RefusedError(
                 f"cluster {cluster.name} cannot be rolled back: {error.message}", remedy=error.remedy
             ) from None
         warnings: tuple[str, ...] = ()
+        unknown = [node.name for node, is_known in zip(cluster.nodes, known, strict=True) if not is_known]
+        if unknown and keeper.inspects:
+            cause = f"The host agent on {some(unknown)} is too old to report the version in its rollback data"
+            warnings += (f"{cause}. If that is not {kept.version}, the node is not started.",)
         if deadline_s is not None:
-            warnings = await rehearse_rollback(keeper, cluster, kept, deadline_s - self._clock.elapsed_s())
+            warnings += await rehearse_rollback(keeper, cluster, kept, deadline_s - self._clock.elapsed_s())
         version = str(self._backend.target(cluster, upgrade.image_id).version)
         back = rollback_of(upgrade, cluster, version, self._clock.now())
         await add_way_back(self._store.database, replace(back, plan=replace(back.plan, warnings=warnings)))

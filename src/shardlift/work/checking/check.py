@@ -141,7 +141,10 @@ async def _keep_problems(hosts: Hosts, rule_input: RuleInput, intent: Intent) ->
     wanted = intent.policy.downtime and intent.kind is TaskKind.UPGRADING and not intent.policy.operated
     if not (wanted and isinstance(hosts, Keeper)):
         return None
-    return {} if rule_input.hosts_later else dict(await hosts.keep_problems(rule_input.cluster.nodes))
+    if rule_input.hosts_later:
+        return {}
+    replaced = {name: "; ".join(host.cannot_restore) for name, host in rule_input.hosts.items() if host.cannot_restore}
+    return {**replaced, **await hosts.keep_problems(rule_input.cluster.nodes)}
 
 
 def _file_changes(diffs: Mapping[str, tuple[str, ...]]) -> tuple[FileChange, ...]:

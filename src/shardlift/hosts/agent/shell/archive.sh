@@ -188,9 +188,11 @@ archive_install() {
 }
 
 archive_save() {
+    local programs="$home"
+    test -z "$running_version" || programs=$(find_running_directory)
     # shellcheck disable=SC2046,SC2086 # several names
-    output=$(within "$home" tar -cf - $(within "$home" ls -d $PROGRAMS 2>/dev/null) 2>&1 >"$task/programs.tar") ||
-        cannot "keep the programs of $home" "$output" "$KEPT"
+    output=$(within "$programs" tar -cf - $(within "$programs" ls -d $PROGRAMS 2>/dev/null) 2>&1 >"$task/programs.tar") ||
+        cannot "keep the programs of $programs" "$output" "$KEPT"
     ! is_side_by_side || : >"$task/apart"
 }
 
@@ -216,7 +218,7 @@ restore_side_by_side() { # DIRECTORY of the saved version. That of the newer one
     switch_link "$link"
     while read -r newer; do
         case ${newer#"${home%/*}/$product-"} in '' | *[!0-9.]*) continue ;; esac
-        test "$newer" = "$1" || delete_release "$newer"
+        test "$newer" = "$1" || grep -qsxF -- "$newer" "$(saved_state)/preinstalled" || delete_release "$newer"
     done <"$task/$unit/newer"
     rm -f "$task/$unit/newer"
 }

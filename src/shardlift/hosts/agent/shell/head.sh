@@ -9,7 +9,7 @@
 #     inspect UNIT                          what an upgrade would meet; refreshes the package index
 #     startable UNIT                        what the next start would meet; asks no package source
 #     process UNIT                          whether the engine runs
-#     installed UNIT                        package and version
+#     installed UNIT                        package and version, and the engine version that the next start would run
 #     plugins UNIT                          plugins, and whether the package contains them
 #     stage PACKAGE VERSION                 download and verify a package, from the host's own source
 #     staged PACKAGE VERSION                what is here of a release: deb, rpm or tar, and names of plugins
@@ -55,15 +55,18 @@
 #     empty KEY UNIT, discard KEY UNIT      put the data of the stopped node aside, and delete them later
 #     keepable UNIT                         fail if the node's data cannot be kept; name its package if no source has it
 #     keep KEY UNIT release|data            keep engine and configuration, or the data of the stopped node, until `free`
-#     verify KEY UNIT                       fail unless all that is kept is whole and unchanged
+#     verify KEY UNIT                       fail unless all that is kept is whole and unchanged; print its version
 #     rehearse-rollback KEY UNIT            like `rehearse`, with the release and the files that `return` would restore
 #     untouched KEY UNIT                    whether no engine has opened a shard copy since its data were kept
 #     return KEY UNIT SHA256                give the stopped node all that is kept, once for each such name of an attempt
 #     free KEY UNIT                         delete all that is kept, and the newer data that `return` has put aside
+#     running VERSION VERB ...              the node runs this version, but another one is installed. VERB is backup, keepable or
+#                                           keep, which then save VERSION; or `restorable UNIT`, which fails if a part of it is lost
 #     log UNIT LINES                        last lines of the engine's log and of the journal
 #     tidy KEY                              remove all that the verbs above have left on the host, but nothing that is kept
 
-PROTOCOL=3 # see compatibility.py
+PROTOCOL=4 # see compatibility.py
+running_version= # see running.sh
 # Not /var/lib/shardlift: a Shardlift server that runs as root on this host has its database there.
 STATE=/var/lib/shardlift-host PACKAGES=/var/lib/shardlift-host/packages
 UPLOADED=/run/shardlift-host # where Shardlift puts this program if nobody has installed it

@@ -140,8 +140,8 @@ keep_release() {
     task=$keeping/release.new
     rm -rf "$task" && mkdir -p "$task/$unit" || cannot "save the release" "" "$KEPT"
     trap 'rm -rf "$keeping/release.new"; rmdir "$keeping" "$KEPT" 2>/dev/null' EXIT
-    keep_engine
     saved=$task/$unit/config.tar && save_configuration
+    keep_engine
     output=$({
         engine_mark >"$task/mark" && within "$conf" find . >"$task/names" 2>/dev/null
         cd "$task" && test -s mark && test -s names && find . -type f -exec sha256sum {} + >../digests && mv ../digests . &&

@@ -13,10 +13,11 @@ recall() { # what `describe` has found before the upgrade: a half installed pack
 }
 
 present_release() { # set package and version
-    package=$product version=$(installed_version)
+    package=$product version=${running_version:-$(installed_version)}
     test "$(installed_package)" = "$product" ||
         fail "$unit is installed from the package ${kind#* }, and Shardlift can only save the package $product" "use a snapshot instead"
-    test "$(package_state)" = installed || fail "$package $version is not completely installed" "reinstall it"
+    test "$(package_state)" = installed || fail "$package $(installed_version) is not completely installed" "reinstall it"
+    require_running_release
 }
 
 need_known_data() { # All that the node stores must be in the folders that get a tree.
@@ -62,6 +63,7 @@ keep_down() { # until `start`, whatever else would remove the guard
 
 verify_unit() { # A running node must not stop for a rollback that cannot begin. A stopped one has nothing to lose.
     verify
+    put version "$version"
     look
     test "$(show ActiveState)" != active || installation preflight
 }

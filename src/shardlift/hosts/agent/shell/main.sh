@@ -5,13 +5,19 @@ count() {
 }
 
 main() {
+    if test "${1-}" = running; then
+        running_version=${2-}
+        case $running_version in '' | *[!0-9.]*) wrong VERSION "$running_version" "specify a version such as 2.19.4" ;; esac
+        case ${3-} in backup | keepable | keep | restorable) ;; *) wrong VERB "${3-}" "see the header of this program" ;; esac
+        shift 2
+    fi
     verb=${1-}
     test $# = 0 || shift
     case $verb in
     version | rehearse-network | sandbox-end) count $# 0 ;;
     find) count $# 1 && valid_count PID "$1" ;;
     inspect | startable | process | installed | plugins | stop | kill | start | neighbours | footprint | keepable) count $# 1 && valid_unit "$1" ;;
-    sandbox-room) count $# 1 && valid_unit "$1" ;;
+    sandbox-room | restorable) count $# 1 && valid_unit "$1" ;;
     sandbox-start)
         count $# 8 && valid_key "$1" && valid_unit "$2" && valid_package "$3" "$4" && valid_count FREE "$8"
         valid_count MIB "$5" && valid_count SECONDS "$6" && valid_choice "$7"

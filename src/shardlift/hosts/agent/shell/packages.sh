@@ -118,7 +118,8 @@ save_package() {
     local file target="$task/$package-$version.$format"
     file=$(find_local_package) || { put lacks "$format" "$package" "$version" && exit; }
     output=$(ln -- "$file" "$target" 2>/dev/null || cp -- "$file" "$target" 2>&1) || cannot "save the package" "$output" "$KEPT"
-    rm -f "$(staged_file "$format")" # the upgrade must find what its rehearsal has found
+    # The upgrade must find what its rehearsal has found. That had this package only if it was no longer installed.
+    test -n "$running_version" || rm -f "$(staged_file "$format")"
 }
 
 is_package_intact() { # After a power failure, the package database can be ahead of the files.

@@ -93,6 +93,8 @@ set_aside_added_plugins() { # those installed since the backup: the old version 
     known=$(cut -f 2 "$task/$unit/plugins" && cat "$task/$unit/removed" 2>/dev/null)
     for plugin in $(as_engine ls "$home/plugins"); do
         ! is_listed "$plugin" "$known" || continue
+        # The backup does not list the old package's own plugins if a newer package was already installed.
+        test -n "$(unpackaged "$home/plugins/$plugin/plugin-descriptor.properties")" || continue
         set_aside "$home/plugins/$plugin.tar" as_engine tar -C "$home" --ignore-failed-read -cf - "plugins/$plugin" "bin/$plugin" ||
             fail "cannot set the plugin $plugin aside" "check the disk at $REPLACED, then try again"
         remove_plugin "$home" "$plugin"

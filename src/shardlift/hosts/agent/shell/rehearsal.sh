@@ -79,8 +79,9 @@ lay_out_copy() { # its release, its configuration with the files on standard inp
     mkdir "$REHEARSAL/config"
     cat >"$REHEARSAL/replacements.tar"
     binds="$REHEARSAL/config:$conf"
-    if test "$(installed_version)" != "$version"; then
+    if test "$(installed_version)" != "$version" || has_outdated_plugins; then
         installation unpack "$REHEARSAL/new"
+        copy_compatible_plugins "$REHEARSAL/new$home" || rehearsed unknown "the user $user cannot copy the plugins"
         mkdir "$REHEARSAL/plugin-config"
         problem=$(complete_release "$REHEARSAL/new$home" "$REHEARSAL/plugin-config" 2>&1) ||
             rehearsed no "$(printf '%s\n' "$problem" | sed '/^remedy: /d; s/^shardlift-host: //' | paste -s -d ' ')"

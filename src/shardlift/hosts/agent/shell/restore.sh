@@ -4,13 +4,13 @@
 #
 # TASK/UNIT has config.tar, version, engine, plugins, removed, installed-files, and an archive of each extra plugin.
 # `saved_state` has names, entries, link, files/ and was-held. A backup by an earlier agent can lack any of these five,
-# and installed-files.
+# and installed-files. `preinstalled` has the directory of a newer archive that the operator had already linked.
 REPLACED=/var/lib/shardlift-replaced # only the operator deletes it
 
 save_installation() { # everything but config.tar and the programs, which only rollback data includes
     local state plugin file package
     state=$(saved_state) package=$(installed_package)
-    (cd "$task/$unit" && rm -rf reverted refused installed-files before-installation "$state/files" "$state/was-held")
+    (cd "$task/$unit" && rm -rf reverted refused installed-files before-installation "$state/files" "$state/was-held" "$state/preinstalled")
     readlink -f -- "$home" >"$task/$unit/engine"
     installed_version >"$task/$unit/version"
     plugins >"$task/$unit/plugins"
@@ -25,6 +25,7 @@ save_installation() { # everything but config.tar and the programs, which only r
     unit_files | grep -v "^$conf/" | roots_files | while read -r file; do
         mkdir -p "$state/files${file%/*}" && cp -pLT -- "$file" "$state/files$file" || exit
     done || fail "cannot save the files of $unit" "check the disk at $state, then try again"
+    save_running_release
 }
 
 restore_installation() { # the node is stopped, and `version` is the saved one

@@ -11,6 +11,7 @@ rehearse_rollback() {
 lay_out_rollback() { # like `lay_out_copy`
     local saved="$REHEARSAL/saved" step
     mkdir "$REHEARSAL/config" && : >"$REHEARSAL/replacements.tar"
+    installation unpack "$REHEARSAL/new"
     copy_configuration || rehearsed unknown "the user $user cannot copy $conf"
     unpack_saved_configuration "$saved"
     plan_configuration_restore "$saved" | while IFS= read -r step; do
@@ -21,7 +22,6 @@ lay_out_rollback() { # like `lay_out_copy`
         esac || exit
     done || rehearsed unknown "the user $user cannot copy the saved configuration"
     (cd "$REHEARSAL/config" && redirect_jvm_logs)
-    installation unpack "$REHEARSAL/new"
     replace_plugins "$REHEARSAL/new$home"
     cp -a "$task/files" "$REHEARSAL/restored"
     binds="$REHEARSAL/config:$conf $REHEARSAL/new$home:$(readlink -f -- "$home")"

@@ -54,12 +54,19 @@ source_problem() { # OUTPUT of `refresh`: end with the cause if a source of the 
     fail "this host cannot reach its package repository: ${cause#*: }" "repair the repository or the network, then run: $update"
 }
 
+stage_cached() { # the package manager may still have a version that its repositories have dropped
+    local file copy
+    file=$(installation find_cached) copy=$(staged_file "$format").part
+    test -n "$file" && mkdir -p "$PACKAGES" && cp -- "$file" "$copy" && stage_file "$copy" "$format"
+}
+
 stage() {
     choose_format
     ! is_staged || return 0
     installation refresh
     index=$output
     if ! offered | grep -qxF "$version"; then
+        ! stage_cached || return 0
         source_problem "$index"
         versions=$(offered | xargs)
         test -n "$versions" || fail "no package repository of this host provides $package" \

@@ -125,6 +125,7 @@ installed() {
     put package "$(installed_package)"
     put version "$(installed_version)"
     put state "$(package_state)"
+    put engine_version "$(engine_version)"
     configured_data_paths | while IFS= read -r folder; do put data "$folder"; done
 }
 

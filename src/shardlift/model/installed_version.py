@@ -1,0 +1,17 @@
+"""The remedy for a node whose installed version is not the one that it runs."""
+
+from __future__ import annotations
+
+from shardlift.model.image import EngineKind, Version
+from shardlift.text.remedy import advise
+
+
+def advise_reinstall_or_upgrade(
+    cluster: str, engine: EngineKind, running: Version, installed: Version, *, downtime: bool = False
+) -> str:
+    """Return how to make both versions equal. Only a newer installed version can be reached by an upgrade."""
+    reinstall = f"reinstall {engine} {running} on the host"
+    if installed < running:
+        return reinstall
+    upgrade = "shardlift upgrade {} --to {}" + (" --downtime" if downtime else "")
+    return advise(f"{{}}; or complete the upgrade with `{upgrade}`", reinstall, cluster, f"{engine}:{installed}")

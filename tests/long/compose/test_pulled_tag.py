@@ -1,0 +1,37 @@
+"""A floating tag was pulled again, and now refers to a newer version than the container runs. The engine is fake."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from tests.compose.examples import FAKE, FAKE_NEW, FAKE_OLD, write_fake_node
+from tests.compose.projects import NAME, Project
+
+_RESTART = ("restart", NAME, "--downtime", "--watch")
+_UPGRADE = ("upgrade", NAME, "--to", FAKE_NEW, "--downtime", "--no-rehearse", "--watch")
+
+
+def test_no_task_starts_the_pulled_image_by_accident(project: Project, tmp_path: Path) -> None:
+    write_fake_node(project)
+    project.docker.run("tag", f"{FAKE}:{FAKE_OLD}", f"{FAKE}:latest")
+    project.write({".env": "VERSION=latest\n"})
+    project.up()
+    project.adopt()
+    project.docker.run("tag", f"{FAKE}:{FAKE_NEW}", f"{FAKE}:latest")
+
+    project.run(*_RESTART)  # it keeps the container
+    assert project.list_versions() == [FAKE_OLD]
+    starts, refusal = project.list_starts(), project.run(*_UPGRADE, code=3)
+    assert f"runs {FAKE_OLD}, and {FAKE}:latest now contains {FAKE_NEW}" in refusal
+    assert project.list_starts() == starts
+
+    remove = f"docker --host unix://{project.docker.home}/docker.sock rm {project.inspect('search')['Id']}"
+    (script := tmp_path / "remove.sh").write_text(f"#!/bin/sh\n{remove}\n")
+    assert f"{FAKE_NEW} instead of {FAKE_OLD}" in project.run(*_RESTART, "--run", str(script), code=1)
+    project.write({".env": f"VERSION={FAKE_OLD}\n"})
+    project.run("task", "retry", NAME, "--watch")
+    assert project.list_versions() == [FAKE_OLD]
+
+    project.run(*_UPGRADE)
+    project.run("task", "rollback", NAME, "--yes", "--no-rehearse", "--watch")
+    assert project.list_versions() == [FAKE_OLD]

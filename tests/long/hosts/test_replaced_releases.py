@@ -1,0 +1,129 @@
+"""Tasks on hosts where another release was installed under the running node. The engine is fake."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+
+import pytest
+
+from tests.hosts.books import VERSION, Books
+from tests.hosts.earlier_releases import EarlierRelease
+from tests.hosts.fake_cluster import KINDS, TARGET, add_fake_images, create_fake_cluster, replace_release
+from tests.hosts.fake_release import PLUGIN
+from tests.hosts.installed_agent import InstalledAgent
+from tests.hosts.operators import Operator, operating
+from tests.hosts.rack import Rack
+from tests.hosts.upgrades import log_in, nothing_left, start_times, versions_of
+from tests.support.quick_start import command
+
+_TO = ("books", "--to", f"opensearch:{TARGET}")
+_RESTART = ("restart", "books", "--downtime", "--watch")
+_UPGRADE = ("upgrade", *_TO, "--downtime", "--watch")
+_ROLLBACK = ("task", "rollback", "books", "--yes", "--watch")
+_CHECK = ("check", *_TO, "--downtime")
+_NO_ROLLBACK = "Rollback Not available"
+_ADD_PLUGIN = f"sudo python3 -m zipfile -e $releases/{PLUGIN}-{VERSION}.zip $home/plugins/{PLUGIN}"
+_SHOW_DEFAULTS = "sudo cat /etc/opensearch/log4j2.properties && systemctl cat opensearch"
+_HIDE_OLD_PACKAGE = f"""
+source=$(grep -o '/srv/share/[^ ]*' /etc/apt/sources.list.d/local.list)
+sudo cp -r $source /srv/newer
+sudo sed -i "s,$source,/srv/newer," /etc/apt/sources.list.d/local.list
+awk -v RS= -v ORS='\\n\\n' '!/Version: {VERSION}/' $source/Packages | sudo tee /srv/newer/Packages
+"""
+
+
+def create_replaced_node(rack: Rack, directory: Path, kind: str = "deb", prepare: str = "") -> Books:
+    """One node with an index that is in no snapshot, so that an upgrade needs rollback data."""
+    books = create_fake_cluster(rack, directory, kind, 1, prepare=prepare)
+    books.call("PUT", "/books", {"settings": {"number_of_replicas": 0}}).raise_for_status()
+    replace_release(books, "h1", kind)
+    return books
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_restart_is_blocked_and_a_rollback_restores_the_running_release(
+    kind: str, rack: Rack, tmp_path: Path, fast_home: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    books = create_fake_cluster(rack, tmp_path, kind, 1, prepare="" if kind == "archive" else _ADD_PLUGIN)
+    defaults, started = rack.run("h1", _SHOW_DEFAULTS), start_times(books)
+    replace_release(books, "h1", kind)
+    with operating(books, fast_home, monkeypatch) as operator:
+        add_fake_images(fast_home)
+        assert f"--to opensearch:{TARGET}" in operator.run(*_RESTART, code=3)
+        assert start_times(books) == started
+        assert "could not verify" not in operator.run(*_UPGRADE)
+        assert versions_of(books) == [TARGET]
+        assert "could not verify" not in operator.run(*_ROLLBACK)
+        asyncio.run(nothing_left(rack, books.hosts, recovered=True))
+    assert versions_of(books) == [VERSION]
+    assert rack.run("h1", _SHOW_DEFAULTS) == defaults
+    if kind == "archive":
+        rack.run("h1", f"test -e /opt/opensearch-{TARGET}/lib/opensearch-{TARGET}.jar")  # the operator installed it
+
+
+def test_no_rollback_is_promised_unless_the_running_release_is_available(
+    rack: Rack, tmp_path: Path, fast_home: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    books = create_replaced_node(rack, tmp_path, prepare=_ADD_PLUGIN)
+    started, descriptor = start_times(books), f"/usr/share/opensearch/plugins/{PLUGIN}/plugin-descriptor.properties"
+    rack.run("h1", _HIDE_OLD_PACKAGE)
+    with operating(books, fast_home, monkeypatch) as operator:
+        add_fake_images(fast_home)
+        assert _NO_ROLLBACK in operator.run(*_CHECK, code=3)
+
+        rack.run("h1", f"sudo cp /srv/newer/opensearch_{VERSION}_amd64.deb /var/cache/apt/archives/")
+        assert "Rollback Available" in operator.run(*_CHECK, "--rehearse")
+
+        rack.run("h1", f"sudo sed -i s/{VERSION}/{TARGET}/ {descriptor}")
+        assert PLUGIN in (printed := operator.run(*_CHECK, code=3))
+        assert _NO_ROLLBACK in printed
+        rack.run("h1", f"sudo sed -i s/{TARGET}/{VERSION}/ {descriptor}")
+    assert start_times(books) == started
+
+
+@pytest.mark.parametrize("kind", ["deb", "archive"])
+def test_a_rejection_restores_the_running_release(
+    kind: str, rack: Rack, tmp_path: Path, fast_home: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    books = create_fake_cluster(rack, tmp_path, kind)
+    defaults = rack.run("h1", _SHOW_DEFAULTS)
+    for host in books.hosts:
+        replace_release(books, host, kind)
+    with operating(books, fast_home, monkeypatch) as operator:
+        add_fake_images(fast_home)
+        canary = operator.upgrade_canary(TARGET, "--no-rehearse")
+        operator.run("task", "reject", "books", "--watch")
+    assert versions_of(books) == [VERSION] * 3
+    assert rack.run(canary, _SHOW_DEFAULTS) == defaults
+
+
+@pytest.mark.needs("git")
+def test_the_agent_and_the_wrong_rollback_data_of_an_earlier_release(
+    rack: Rack, tmp_path: Path, fast_home: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    books, earlier = create_replaced_node(rack, tmp_path), EarlierRelease("46806acb", fast_home)
+    agent, operator = InstalledAgent(books), Operator(books, fast_home)
+    log_in(books, monkeypatch)
+    monkeypatch.setenv("SHARDLIFT_CLUSTER_LEASE_S", "60")  # a busy machine stops processes for seconds
+    agent.install(earlier.run("host", "agent"))
+    earlier.run(*agent.adoption)
+    assert f"--to opensearch:{TARGET}" in operator.run(*_RESTART, code=3)
+    printed = operator.run(*_CHECK, code=3)
+    assert (_NO_ROLLBACK in printed, "shardlift host agent" in printed) == (True, True)
+
+    earlier.run(*_UPGRADE)
+    started = start_times(books)
+    agent.install(command(fast_home, "host", "agent"))
+    assert f"{TARGET} instead of {VERSION}" in operator.run(*_ROLLBACK, code=3)
+    assert start_times(books) == started
+
+    agent.install(earlier.run("host", "agent"))
+    assert f"{TARGET} instead of {VERSION}" in operator.run(*_ROLLBACK, "--no-rehearse", code=1)
+    assert rack.run("h1", "systemctl show --value -p MainPID opensearch").strip() == "0"
+
+    rack.run(
+        "h1", f"sudo apt-get -qqy --allow-downgrades -o Dpkg::Options::=--force-confold install opensearch={VERSION}"
+    )
+    operator.run("task", "retry", "books", "--watch")
+    assert versions_of(books) == [VERSION]
