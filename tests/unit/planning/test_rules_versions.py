@@ -6,7 +6,8 @@ from dataclasses import replace
 
 import pytest
 
-from shardlift.model import Finding, Installed, Severity, TaskKind
+from shardlift.model import Finding, Installed, PlannedHop, Severity, TaskKind, Version
+from shardlift.planning.paths.later_hops import foreseen
 from shardlift.planning.plan.dry_run import plan_and_forecast
 from shardlift.planning.rules.lists import check_plan
 from shardlift.planning.way_back import WayBack, first_way_back
@@ -60,3 +61,9 @@ def test_a_rejection_is_promised_only_if_the_running_version_can_be_restored(
     plan, forecast, findings = plan_and_forecast(asked)
     assert first_way_back(asked, findings, forecast) is way_back
     assert plan.canary.lacks_old_version == (way_back is WayBack.NO_OLD_PACKAGE)
+
+
+def test_a_later_hop_starts_with_the_version_that_the_one_before_has_installed() -> None:
+    hop = PlannedHop(NEW.engine, NEW.version, replace(NEW, version=Version(3, 8, 0), id="later"))
+    later = foreseen(rule_input(hosts={NAMES[0]: HOST}), (hop,), NEW)
+    assert "node_can_start" not in {finding.rule for finding in check_plan(later)}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from shardlift.model import Cluster, ClusterSettings, Image, IndexSeen, Observation, PlannedHop
+from shardlift.model import Cluster, ClusterSettings, HostReport, Image, IndexSeen, Observation, PlannedHop
 from shardlift.planning.paths.reindexing import survives_rebuild
 from shardlift.planning.rules.archived_settings import dropped_settings
 from shardlift.planning.rules.rule_input import RuleInput
@@ -22,6 +22,7 @@ def foreseen(rule_input: RuleInput, planned: tuple[PlannedHop, ...], source: Ima
         seen=replace(_later(rule_input.seen, planned), settings=_later_settings(rule_input, source)),
         cluster=_on(rule_input.cluster, source),
         image=planned[-1].image,
+        hosts={name: _with_installed(host, source) for name, host in rule_input.hosts.items()},
     )
 
 
@@ -47,6 +48,11 @@ def _later_settings(rule_input: RuleInput, source: Image) -> ClusterSettings:
         for layer in (settings.persistent, {} if rule_input.downtime else settings.transient)
     )
     return replace(settings, persistent=persistent, transient=transient)
+
+
+def _with_installed(host: HostReport, image: Image) -> HostReport:
+    installed = replace(host.installed, version=str(image.version), engine_version=str(image.version))
+    return replace(host, installed=installed, cannot_restore=None)
 
 
 def _on(cluster: Cluster, image: Image) -> Cluster:
