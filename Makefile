@@ -8,6 +8,9 @@ ARGS ?=
 # Installs what is missing if this user may. Tests that miss a program say which command brings it.
 PROGRAMS := tools/programs
 PYTEST := $(BIN)/python -m pytest
+COSTS := --cpu-times 10 --durations 10
+# A target with two pytest runs must not fail because ARGS selects nothing in one of them.
+OR_NO_TESTS := $(if $(ARGS),|| [ $$? = 5 ])
 # Without compiled modules, each of the hundreds of processes that the tests start would compile them again.
 unexport PYTHONDONTWRITEBYTECODE
 LOWEST := .cache/lowest
@@ -41,7 +44,7 @@ demo: $(STAMP) ## upgrade a real three-node cluster under load, and verify that 
 test: $(STAMP) ## the tests that every change must pass: at most ten minutes on two cores
 	@$(PROGRAMS) git openssl postgresql ssh
 	@echo "== test: rules, whole simulated upgrades, commands and servers"
-	@$(PYTEST) tests/unit tests/flows --postgresql -n $$(($(CORES) + 2)) --dist worksteal --durations 30 $(ARGS)
+	@$(PYTEST) tests/unit tests/flows --postgresql -n $$(($(CORES) + 2)) --dist worksteal $(COSTS) $(ARGS)
 
 test-unit: $(STAMP) ## the quick tests: rules, plans, formats, the database; no processes
 	@$(PYTEST) tests/unit -n auto $(ARGS)
@@ -50,12 +53,12 @@ test-flows: $(STAMP) ## whole simulated tasks, commands and servers
 	@$(PYTEST) tests/flows -n auto $(ARGS)
 
 test-docs: $(STAMP) ## run the commands of the manual, page by page
-	@$(PYTEST) tests/manual -n $$(($(CORES) + 1)) --dist worksteal $(ARGS)
+	@$(PYTEST) tests/manual -n $$(($(CORES) + 1)) --dist worksteal $(COSTS) $(ARGS)
 
 test-real: $(STAMP) ## tests with real programs: a node rollback, PostgreSQL, attacks, the wheel, and test-page
 	@$(PROGRAMS) git openssl postgresql chromium
 	@echo "== test-real: the first run downloads the engines"
-	@$(PYTEST) tests/real --ignore tests/real/hosts --ignore tests/real/compose --postgresql -n $$(($(CORES) + 1)) --dist worksteal $(ARGS)
+	@$(PYTEST) tests/real --ignore tests/real/hosts --ignore tests/real/compose --postgresql -n $$(($(CORES) + 1)) --dist worksteal $(COSTS) $(ARGS)
 
 test-page: $(STAMP) ## the web UI in Chromium: every state, and accessibility
 	@$(PROGRAMS) chromium
@@ -70,9 +73,12 @@ pictures: $(STAMP) ## regenerate docs/images: the upgrade diagram, the terminal,
 	@PYTHONPATH=. $(BIN)/python tools/terminal_picture.py
 	@PYTHONPATH=. $(BIN)/python tools/page_pictures.py $(ARGS)
 
+# Each of two workers has its own hosts. The upgrade under a client runs alone, because a slow response fails it.
+UNDER_CLIENT := tests/real/hosts/test_upgrade.py
 test-ssh: $(STAMP) ## real hosts over SSH: comparison, rehearsal, upgrade under crashes, and each kind of recovery; needs root
 	@echo "== test-ssh: the first run creates three hosts and their packages, which takes minutes"
-	@$(PYTEST) tests/real/hosts -n 0 --timeout 3600 $(ARGS)
+	@$(PYTEST) tests/real/hosts --ignore $(UNDER_CLIENT) -n 2 --dist worksteal --timeout 3600 --durations 20 $(ARGS) $(OR_NO_TESTS)
+	@$(PYTEST) $(UNDER_CLIENT) -n 0 --timeout 3600 $(ARGS) $(OR_NO_TESTS)
 
 test-docker: $(STAMP) ## a real node in a Compose project is upgraded and rolled back, on a private Docker engine; needs root
 	@echo "== test-docker: the first run downloads Docker and builds two images"
@@ -80,8 +86,7 @@ test-docker: $(STAMP) ## a real node in a Compose project is upgraded and rolled
 
 test-safety: $(STAMP) ## the simulator detects each injected bug, and workers take over from failed ones
 	@$(PROGRAMS) postgresql
-	@$(PYTEST) tests/long/trials/test_sim_trials.py -n auto $(ARGS)
-	@$(PYTEST) tests/long/workers/test_small_fleet.py -n 0 $(ARGS)
+	@$(PYTEST) tests/long/workers/test_small_fleet.py tests/long/trials/test_sim_trials.py -n auto --dist worksteal $(COSTS) $(ARGS)
 
 test-long: ## all tests that CI omits; takes many hours
 	@$(MAKE) --keep-going test-lowest test-trials test-alerts test-engines test-moves test-hops test-adopted test-workers test-hosts test-compose test-clients

@@ -5,6 +5,7 @@ If the folder HOSTS_DIR has a running rack, the tests use it and leave it runnin
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -34,7 +35,7 @@ def running_rack(*, full: bool = True) -> Iterator[Rack]:
         patch_release()
         install_earlier_releases()
     own = own_rack()
-    if own.is_running:
+    if own.is_running and os.environ.get("PYTEST_XDIST_WORKER", "gw0") == "gw0":  # two workers cannot share hosts
         with own.network():
             yield own
         return
