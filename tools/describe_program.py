@@ -101,6 +101,21 @@ host sudoers
 host agent
 audit list
 cluster nonsense
+cluster create blog --driver sim --image opensearch:2.19.4 --nodes 1 --data 1MiB --indices 1 --speed 5000
+snapshot create blog --name older
+snapshot restore blog older --indices index-1
+snapshot restore blog older --indices index-1 --replace
+snapshot restore blog older --indices index-1 --replace --yes
+snapshot restore blog older --indices=-* --global-state --yes
+snapshot restore blog older --indices=-* --feature-states kibana --yes
+upgrade blog --to 3.4 --downtime --watch
+snapshot create blog --name newer
+task rollback blog --yes --no-rehearse --watch
+snapshot create blog --name unsafe
+snapshot list blog
+check blog --to 3.4 --downtime --backup-check
+snapshot rotate blog
+compare blog --to 3.4 --fail-on application
 """
 
 

@@ -19,14 +19,19 @@ from tests.hosts.books import HOSTS
 from tests.hosts.rack import PROJECT
 from tests.hosts.upgrades import UPGRADE_S
 
-COMMITS = ("3e474f9c", "1f3a1b29")
+COMMITS = ("3e474f9c", "1f3a1b29", "46806acb")
 
 
 @cache
-def install_earlier_releases() -> dict[str, str]:
-    """Return the directory of each release. The first installation needs a network, which the hosts do not have."""
-    tool = (sys.executable, PROJECT / "tools/earlier_release.py")
-    return {commit: subprocess.check_output([*tool, commit], text=True).strip() for commit in COMMITS}
+def install_earlier_release(commit: str) -> str:
+    """Return the directory of the release."""
+    return subprocess.check_output([sys.executable, PROJECT / "tools/earlier_release.py", commit], text=True).strip()
+
+
+def install_earlier_releases() -> None:
+    """Install all releases in advance. The first installation needs a network, which the hosts do not have."""
+    for commit in COMMITS:
+        install_earlier_release(commit)
 
 
 @dataclass(frozen=True)
@@ -64,7 +69,7 @@ class EarlierRelease:
     def _start(self, *words: str) -> Iterator[subprocess.Popen[str]]:
         with subprocess.Popen(
             [".venv/bin/python", "-m", *words],
-            cwd=install_earlier_releases()[self.commit],
+            cwd=install_earlier_release(self.commit),
             env={**os.environ, "SHARDLIFT_HOME": str(self.home)},
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,

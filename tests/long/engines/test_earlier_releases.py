@@ -64,6 +64,7 @@ async def fill(home: Path, urls: list[str]) -> None:
         ("5a164b9", "in_place", SubStep.CONFIGURATION_RESTORATION),
         ("5a164b9", "surge", SubStep.NODE_SHUTDOWN),
         ("1f3a1b29", "drain", SubStep.NODE_SHUTDOWN),
+        ("46806acb", "in_place", SubStep.NODE_REPLACEMENT),
     ],
 )
 async def test_real_nodes_of_an_earlier_release_continue(commit: str, strategy: str, last: SubStep) -> None:

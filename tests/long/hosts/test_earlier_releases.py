@@ -34,6 +34,8 @@ _ROLLBACK = ("task", "rollback", "books", "--yes", "--watch")
 _REJECT = ("task", "reject", "books", "--watch")
 _RETRY = ("task", "retry", "books", "--watch")
 _UNSAFE = {"empty", "discard"}
+_WITH_UNSAFE_AGENT = ("3e474f9c", "1f3a1b29")
+_WITH_ROLLBACK = ("1f3a1b29", "46806acb")
 _UPDATE = "shardlift host agent"
 
 
@@ -69,8 +71,11 @@ class Site:
         self._cleanup.callback(server.kill)
         return Operator(self.books, self.earlier.home)
 
+    def assert_nothing_unsafe_ran(self) -> None:
+        assert self.earlier.commit not in _WITH_UNSAFE_AGENT or not self.agent.list_verbs() & _UNSAFE
+
     def update_agent(self) -> None:
-        assert not self.agent.list_verbs() & _UNSAFE
+        self.assert_nothing_unsafe_ran()
         self.agent.install(command(self.earlier.home, "host", "agent"))
 
     def list_pids(self) -> list[int]:
@@ -106,9 +111,10 @@ def create_site(rack: Rack, tmp_path: Path, fast_home: Path, monkeypatch: pytest
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_rollback_data_is_restored(create_site: CreateSite, kind: str, tmp_path: Path) -> None:
-    site = create_site(kind=kind, count=1)
-    if kind == "archive":  # that release can install only an uncompressed one
+@pytest.mark.parametrize("commit", _WITH_ROLLBACK)
+def test_rollback_data_is_restored(create_site: CreateSite, commit: str, kind: str, tmp_path: Path) -> None:
+    site = create_site(commit, kind, count=1)
+    if (commit, kind) == ("1f3a1b29", "archive"):  # that release can install only an uncompressed one
         archive = fakes() / archive_name("opensearch", TARGET)
         (tmp_path / archive.stem).write_bytes(gzip.decompress(archive.read_bytes()))
         site.earlier.run("image", "add", str(tmp_path / archive.stem))
@@ -119,8 +125,9 @@ def test_rollback_data_is_restored(create_site: CreateSite, kind: str, tmp_path:
     assert site.books.call("HEAD", "/newer").status_code == 404
 
 
-def test_rollback_data_is_finalized(create_site: CreateSite) -> None:
-    site = create_site(count=1)
+@pytest.mark.parametrize("commit", _WITH_ROLLBACK)
+def test_rollback_data_is_finalized(create_site: CreateSite, commit: str) -> None:
+    site = create_site(commit, count=1)
     site.earlier.run(*_DOWNTIME)
     site.update_shardlift(agent=True).run("task", "finalize", "books")
     site.assert_finished(TARGET)
@@ -149,7 +156,7 @@ def test_a_waiting_canary_is_approved(create_site: CreateSite) -> None:
     site.assert_finished(TARGET)
 
 
-@pytest.mark.parametrize("commit", COMMITS)
+@pytest.mark.parametrize("commit", _WITH_UNSAFE_AGENT)
 def test_a_waiting_canary_is_rejected_only_after_the_agent_update(create_site: CreateSite, commit: str) -> None:
     site = create_site(commit)
     site.leave_canary()
@@ -189,7 +196,7 @@ def test_an_earlier_agent_restarts_reverts_and_upgrades(create_site: CreateSite,
     break_version(site.books, "")
     operator.run(*_RETRY)
     site.assert_finished(TARGET)
-    assert not site.agent.list_verbs() & _UNSAFE
+    site.assert_nothing_unsafe_ran()
 
 
 @pytest.mark.parametrize("commit", COMMITS)
@@ -200,11 +207,12 @@ def test_an_earlier_agent_finishes_a_task_whose_node_is_stopped(create_site: Cre
     assert site.list_pids().count(0) == 1
     site.update_shardlift(agent=False).run("task", "watch", "books")
     site.assert_finished(TARGET)
-    assert not site.agent.list_verbs() & _UNSAFE
+    site.assert_nothing_unsafe_ran()
 
 
-def test_an_earlier_agent_upgrades_with_downtime_rolls_back_and_finalizes(create_site: CreateSite) -> None:
-    site = create_site(count=1)
+@pytest.mark.parametrize("commit", _WITH_ROLLBACK)
+def test_an_earlier_agent_upgrades_with_downtime_rolls_back_and_finalizes(create_site: CreateSite, commit: str) -> None:
+    site = create_site(commit, count=1)
     operator = site.update_shardlift(agent=False)
     operator.run(*_DOWNTIME)
     operator.run(*_ROLLBACK)
@@ -212,10 +220,10 @@ def test_an_earlier_agent_upgrades_with_downtime_rolls_back_and_finalizes(create
     operator.run(*_DOWNTIME)
     operator.run("task", "finalize", "books")
     site.assert_finished(TARGET)
-    assert not site.agent.list_verbs() & _UNSAFE
+    site.assert_nothing_unsafe_ran()
 
 
-@pytest.mark.parametrize("commit", COMMITS)
+@pytest.mark.parametrize("commit", _WITH_UNSAFE_AGENT)
 def test_a_node_is_emptied_only_after_the_agent_update(create_site: CreateSite, commit: str) -> None:
     site = create_site(commit)
     operator, pids = site.update_shardlift(agent=False), site.list_pids()

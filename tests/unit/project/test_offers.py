@@ -139,7 +139,7 @@ PARTS: dict[str, Callable[[Offer, Offer], Iterator[str]]] = {
 
 def test_nothing_that_a_release_offered_is_gone(today: Offer) -> None:
     releases = [json.loads(file.read_text()) for file in FILES]
-    assert len(releases) == 4
+    assert len(releases) == 5
     found = set(chain.from_iterable(PARTS[part](old[part], today[part]) for old in releases for part in PARTS))
     assert sorted(found - DIFFERENT.keys()) == [], (
         "either repair this, or name the reason in DIFFERENT and CHANGELOG.md"

@@ -1,0 +1,107 @@
+"""The rollback data that an earlier release saved in a Compose project can be restored or deleted.
+
+`tools/make_old_compose_project.py COMMIT` records it. These tests need no Docker: they run the helper container's
+program directly. `tests/long/compose/test_earlier_releases.py` runs whole tasks.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+from collections.abc import AsyncIterator
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+
+from shardlift.config.settings import Settings
+from shardlift.hosts.agent.keeper import rollback_key
+from shardlift.hosts.compose.connection import ComposeConnection
+from shardlift.hosts.compose.helper import build_program
+from shardlift.hosts.compose.services import Services
+from shardlift.hosts.compose.switching import require_undoable, switch_back
+from shardlift.server.backends import open_home_service
+from shardlift.store.encryption import Encryption
+from shardlift.store.hooks import access_of
+
+RECORDINGS = sorted((Path(__file__).parents[2] / "data" / "compose").glob("*.tar.xz"))
+# An engine on which the old images have been pruned.
+DOCKER = """#!/bin/sh
+case "$1 $2" in
+"info --format") echo DOCKER_ID ;;
+"image inspect") echo "Error: No such image: $5" >&2 && exit 1 ;;
+*) echo "unexpected command: $*" >&2 && exit 2 ;;
+esac
+"""
+
+
+@dataclass(frozen=True)
+class Recording:
+    """`key`: of the node's rollback data, as today's code derives it from the state directory."""
+
+    root: Path
+    services: Services
+    key: str
+
+    def run_helper(self, verb: str, *arguments: str) -> None:
+        variables = {"DATA": str(self.root / "volume"), "CONFIG": "", "IMAGE_ID": "new", "TMPDIR": str(self.root)}
+        program = build_program(verb, self.key, *arguments)
+        result = subprocess.run(program, env=os.environ | variables, capture_output=True, text=True, check=False)
+        assert result.returncode == 0, result.stdout + result.stderr
+
+
+def read_files(directory: Path) -> dict[Path, bytes]:
+    return {path.relative_to(directory): path.read_bytes() for path in directory.rglob("*") if path.is_file()}
+
+
+def unpack(archive: Path, root: Path) -> None:
+    """Only the recorded locations of the project and of the volume are changed."""
+    subprocess.run(["tar", "--no-same-owner", "-C", root, "-xf", archive], check=True)
+    for file in root.glob("state/compose/*.json"):
+        file.write_text(file.read_text().replace('"/srv/', json.dumps(f"{root}/").removesuffix('"')))
+    for file in root.glob("volume/shardlift-rollback/**/folders"):
+        file.write_text(f"{root}/volume\n")
+
+
+@pytest.fixture(params=RECORDINGS, ids=lambda archive: archive.name.partition(".")[0])
+async def recording(
+    request: pytest.FixtureRequest, fast_home: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> AsyncIterator[Recording]:
+    unpack(request.param, fast_home)
+    settings = Settings(home=fast_home / "state")
+    async with open_home_service(settings) as service:
+        cluster = await service.cluster("shop")
+    access = access_of(Encryption(settings.master_key_path), cluster)
+    assert access.ssh.machine, "commands run locally"
+    assert cluster.kept.release == "opensearch:2.19.4"
+    (tmp_path / "docker").write_text(DOCKER.replace("DOCKER_ID", access.compose.docker_id))
+    (tmp_path / "docker").chmod(0o755)
+    monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
+    connection = ComposeConnection(access.ssh, access.compose, settings)
+    yield Recording(fast_home, connection.services, rollback_key(cluster.kept.task_id, cluster.nodes[0]))
+    await connection.close()
+
+
+async def test_the_old_data_and_files_are_restored(recording: Recording) -> None:
+    root, services = recording.root, recording.services
+    (tree,) = root.glob("volume/shardlift-kept-*/tree")
+    old_data, state = read_files(tree / "nodes"), await services.state.read()
+    assert state.kept == {"search": recording.key}
+    assert read_files(root / "volume/nodes") != old_data
+    assert read_files(root / "shop") != read_files(root / "original")
+
+    await require_undoable(services, state.upgrade)
+    recording.run_helper("return", "attempt")
+    for service in state.upgrade.plans:
+        await switch_back(services, service)
+
+    assert read_files(root / "volume/nodes") == old_data
+    assert read_files(root / "shop") == read_files(root / "original")
+
+
+async def test_finalizing_deletes_only_the_rollback_data(recording: Recording) -> None:
+    volume = recording.root / "volume"
+    data = read_files(volume / "nodes")
+    recording.run_helper("free")
+    assert ([path.name for path in volume.iterdir()], read_files(volume / "nodes")) == (["nodes"], data)
