@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import tomllib
 import uuid
 from collections.abc import Iterable, Mapping
@@ -25,6 +26,7 @@ from shardlift.text.remedy import advise
 
 _LOCK_TIMEOUT_S = 30
 _ADDED, _ADDED_PRIORITY = "added.toml", 1000
+_SURROGATES = re.compile(r"\\\\|\\ud[89ab][0-9a-f]{2}\\ud[c-f][0-9a-f]{2}|(?P<lone>\\ud[89a-f][0-9a-f]{2})")
 _Stamp = tuple[int, int, int] | None
 
 _log = structlog.get_logger(__name__)
@@ -208,10 +210,16 @@ def _require_free_name(image: Image, images: Iterable[Image]) -> None:
 
 
 def _tables(content: bytes) -> list[dict[str, object]]:
-    tables = toml_of(content).get("image", [])
+    tables = toml_of(_SURROGATES.sub(_convert_escape, text_of(content, "#")).encode()).get("image", [])
     if not isinstance(tables, list) or not all(isinstance(table, dict) for table in tables):
         raise ValueError("`image` is not a list of tables")
     return tables
+
+
+def _convert_escape(found: re.Match[str]) -> str:
+    """Return a JSON escape as a TOML escape. Earlier releases wrote surrogates, which TOML forbids."""
+    character = "\N{REPLACEMENT CHARACTER}" if found["lone"] else json.loads(f'"{found[0]}"')
+    return found[0] if character == "\\" else f"\\U{ord(character):08x}"
 
 
 def _as_toml(table: Mapping[str, object]) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from pathlib import Path
 
 import pytest
@@ -113,6 +114,25 @@ def test_a_description_with_an_emoji_can_be_read_again(tmp_path: Path) -> None:
     file.write_text(USUAL.replace("ours", description), "utf-8")
     added = Catalogue(tmp_path / "images").add(file)
     assert Catalogue(tmp_path / "images").find(added.id).description == description
+
+
+@pytest.mark.parametrize(
+    ("written", "read"),
+    [
+        ("ours \N{ROCKET}\\\N{ROCKET}", "ours \N{ROCKET}\\\N{ROCKET}"),
+        ("\\ud83d\\ude80", "\\ud83d\\ude80"),
+        ("caf\udce9", "caf\N{REPLACEMENT CHARACTER}"),
+    ],
+    ids=["emoji", "backslashes", "undecodable argument"],
+)
+def test_surrogates_that_an_earlier_release_wrote_hide_no_image(tmp_path: Path, written: str, read: str) -> None:
+    directory, file = tmp_path / "images", tmp_path / "mine.toml"
+    file.write_text(USUAL)
+    first, added = Catalogue(directory).add(file), directory / "added.toml"
+    added.write_text(added.read_text().replace('"ours"', json.dumps(written)))  # as 1f3a1b29 wrote values
+    assert Catalogue(directory).find(first.id).description == read
+    second = Catalogue(directory).add(make_archive(tmp_path / "opensearch-2.19.4.zip", "2.19.4"))
+    assert (Catalogue(directory).find(first.id).description, Catalogue(directory).find(second.id)) == (read, second)
 
 
 @pytest.mark.parametrize("field", ["engine", "version"])
