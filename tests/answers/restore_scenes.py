@@ -200,7 +200,7 @@ async def scene_objects(stage: Stage) -> None:
     }
     assert (twice and twice.status, "already exists" in str(twice)) == (400, True)
     assert saved.aliases["logs-1"] == {"logs": {"is_write_index": False}, "some": cheap}
-    assert again.members("some") == {"logs-1": cheap, "logs-000002": cheap}
+    assert again.group_by_alias()["some"] == {"logs-1": cheap, "logs-000002": cheap}
     assert saved.data_streams == ({"events": (".ds-events-000001",)} if facts.since(None) else {})
     links = saved.indices["logs-1"]
     assert (links.settings["index.default_pipeline"], "index.creation_date" in links.settings) == ("own", True)

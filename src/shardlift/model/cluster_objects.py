@@ -76,6 +76,10 @@ class ClusterObjects:
     def of_kind(self, kind: ObjectKind) -> Mapping[str, Body]:
         return self.definitions.get(kind, {})
 
-    def members(self, alias: str) -> dict[str, Body | None]:
-        """Return the indices or data streams that have this alias, each with its definition."""
-        return {owner: aliases[alias] for owner, aliases in self.aliases.items() if alias in aliases}
+    def group_by_alias(self) -> dict[str, dict[str, Body | None]]:
+        """Return the indices or data streams of each alias, each with its definition."""
+        members: dict[str, dict[str, Body | None]] = {}
+        for owner, aliases in self.aliases.items():
+            for alias, definition in aliases.items():
+                members.setdefault(alias, {})[owner] = definition
+        return members

@@ -96,29 +96,30 @@ def plan_restore(
     left_out = {*selection.left_out, *selection.names} - {*names}
     if context.features_only:
         features |= _features_of(names, contents, renaming, {} if options.replace else taken)
-    of_features = [index for feature in sorted(features) for index in contents.feature_states[feature]]
+    of_features = {index: index for feature in sorted(features) for index in contents.feature_states[feature]}
     names = [name for name in names if name not in of_features]
     indices, streams = _new_names(names, selection, renaming, context)
     if lacking := sorted({*indices, *of_features} & contents.incomplete):
         raise IncompleteError(lacking)
     in_new_streams = {index for stream in streams for index in selection.streams[stream]}
     replaceable = (new for old, new in indices.items() if options.replace and old not in in_new_streams)
-    replaced = [new for new in replaceable if taken.get(new) in _REPLACEABLE]
+    replaced = dict.fromkeys(new for new in replaceable if taken.get(new) in _REPLACEABLE)
     # No response says which indices a data stream has. One with an unusual name could still meet a closed index.
     unsure = [_renamed_member(one, renaming) for one in contents.indices if streams and one.startswith(".")]
     closed = [name for name in unsure if taken.get(name) is NameKind.CLOSED]
     _require_free([one for one in (*streams.values(), *indices.values(), *closed) if one not in replaced], taken)
+    attached = {stream: {*members} for stream, members in context.streams.items()}
     detached = {
         index: stream
         for stream, members in selection.streams.items()
         for index in members
-        if indices.get(index) == index and stream in context.streams and index not in context.streams[stream]
+        if indices.get(index) == index and stream in attached and index not in attached[stream]
     }
     _require_same_streams(detached, context.streams)
     sizes = contents.sizes or {}
     return RestorePlan(
         names=(*indices, *streams),  # the security plugin of OpenSearch finds no index by its data stream
-        indices=indices | {index: index for index in of_features},
+        indices=indices | of_features,
         aliases=not replaced and _engine_may_restore_aliases(indices | streams, taken, context.saved),
         bytes=None if contents.sizes is None else sum(sizes.get(name, 0) for name in (*indices, *of_features)),
         left_out=tuple(sorted(left_out - {*of_features})),
@@ -154,7 +155,7 @@ def _without_live_system_indices(
     names: Sequence[str], wanted: str, renaming: Renaming, taken: Collection[str]
 ) -> Sequence[str]:
     """A system index that exists in the target does not hold up the restore of other indices."""
-    words = wanted.split(",")
+    words = {*wanted.split(",")}
 
     def is_incidental(name: str) -> bool:
         system = name.startswith(SYSTEM) and not name.startswith(BACKING)

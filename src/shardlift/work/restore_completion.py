@@ -25,7 +25,7 @@ from shardlift.planning.restoring.dependencies import (
     creation_body,
     in_creation_order,
     missing_dependencies,
-    stream_template,
+    streams_without_template,
 )
 from shardlift.planning.restoring.lifecycle import ILM_POLICY, ISM_OFF, Assignment, find_assignments
 from shardlift.planning.restoring.selection import SYSTEM
@@ -73,7 +73,7 @@ class Completion:
         assignments = [*find_assignments(fresh, saved, current, int(now.timestamp() * 1000))]
         unsafe = {(one.kind, one.policy) for one in assignments if one.deletes and not await self._suspend(one)}
         needed, absent = missing_dependencies(restored, saved, current), absent_objects(saved, current)
-        known = [one.key for one in needed if one.name in saved.of_kind(one.kind)]
+        known = {one.key for one in needed if one.name in saved.of_kind(one.kind)}
         for key in (wanted := in_creation_order([*known, *(absent if everything else ())])):
             await self._create(key, saved, current, would_delete=key in unsafe)
         failed = {(one.kind, one.name) for one in self._missing}
@@ -81,11 +81,7 @@ class Completion:
             if not (one.attached or one.deletes or (one.kind, one.policy) in failed):
                 await self._attach(one)
         self._missing += [remedies.unknown_object(one) for one in needed if one.key not in known and not one.optional]
-        for stream in restored.values():
-            if stream in current.data_streams and not (
-                stream_template(stream, current) or stream_template(stream, saved)
-            ):
-                self._missing.append(remedies.no_stream_template(stream))
+        self._missing += map(remedies.no_stream_template, streams_without_template(restored.values(), saved, current))
         self._missing += [
             remedies.detached(index, stream, self.oldest.engine) for index, stream in plan.detached.items()
         ]
@@ -188,7 +184,8 @@ class Completion:
 
 def _planned(plan: RestorePlan, current: ClusterObjects) -> tuple[Names, Names]:
     """Return the indices and data streams to complete, and the indices whose documents come from the snapshot."""
-    indices = {old: new for old, new in plan.indices.items() if old in plan.names}
+    indices = {old: plan.indices[old] for old in plan.names if old in plan.indices}
+    new_names = {*indices.values()}
     old_names = {new: old for old, new in plan.streams.items()}
-    streams = (name for name, members in current.data_streams.items() if not {*members}.isdisjoint(indices.values()))
+    streams = (name for name, members in current.data_streams.items() if not new_names.isdisjoint(members))
     return indices | {old_names.get(name, name): name for name in streams}, indices

@@ -11,10 +11,9 @@ import inspect
 import json
 import pkgutil
 import random
-import sys
 from collections import ChainMap, defaultdict
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from itertools import cycle, islice
 from typing import Any
 from urllib.parse import quote
@@ -27,6 +26,7 @@ from shardlift.model.values.zones import zone
 from shardlift.server.docs import openapi_document
 from tests.support.api.api_client import BASE, ApiClient
 from tests.support.api.api_world import NEW, make_world
+from tests.support.call_counts import counted
 
 PARTS = (
     " ",
@@ -64,21 +64,6 @@ def texts(seed: str, length: int, count: int) -> Iterator[str]:
     chance = random.Random(seed)
     for part in islice(cycle(chance.sample(PARTS, len(PARTS))), count):
         yield chance.choice(BEGINS) + part * (length // len(part)) + chance.choice(ENDS)
-
-
-@contextmanager
-def counted() -> Iterator[list[int]]:
-    """Count the calls of functions in this thread, also of those in C."""
-    calls, before = [0], sys.getprofile()
-
-    def count(_frame: object, event: str, _argument: object) -> None:
-        calls[0] += event in {"call", "c_call"}
-
-    sys.setprofile(count)
-    try:
-        yield calls
-    finally:
-        sys.setprofile(before)
 
 
 def parsers() -> dict[str, Callable[..., object]]:

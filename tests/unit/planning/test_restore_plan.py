@@ -199,3 +199,9 @@ def test_saved_aliases_decide_whether_the_engine_restores_them() -> None:
     context = RestoreContext(saved=ClusterObjects(aliases={"books": {"shelf": {}}}))
     assert plan_restore(ALL, "books", Renaming(), {"logs": NameKind.ALIAS}, context).aliases
     assert not plan_restore(ALL, "books", Renaming(), {"shelf": NameKind.ALIAS}, context).aliases
+
+
+def test_an_index_that_only_resembles_a_backing_index_belongs_to_no_data_stream() -> None:
+    members = (".ds-logs-000001", "partial-.ds-logs-2026.01.05-000002", ".fs-logs-2026.01.05-000003")
+    contents = Contents(("records-logs-000001", ".ds-logs-a-000001", *members), ("logs", "logs-a"))
+    assert (*planned("logs", contents=contents).indices,) == members

@@ -33,14 +33,15 @@ def plan_aliases(
         for alias, definition in saved.aliases.get(owner, {}).items():
             if alias not in target.aliases.get(owner, {}):
                 lacking.setdefault(alias, {})[owner] = definition
+    current_members, saved_members = target.group_by_alias(), saved.group_by_alias()
     for alias, owners in sorted(lacking.items()):
-        current = target.members(alias)
+        current = current_members.get(alias, {})
         change = AliasChange(alias, tuple(_actions(alias, owners, current)))
         add = change.as_request()
         if alias in target.indices or alias in target.data_streams:
             reason = "an index or data stream has this name; a client may have created it by writing to the alias"
             yield Missing("alias", alias, reason, "copy its documents elsewhere and delete it, then " + add)
-        elif current and current.keys().isdisjoint(saved.members(alias)):
+        elif current and current.keys().isdisjoint(saved_members[alias]):
             reason = f"it now points to {some([*map(named, current)])}, so searches could return documents twice"
             yield Missing("alias", alias, reason, "to search both, " + add)
         elif None in owners.values() or None in current.values():

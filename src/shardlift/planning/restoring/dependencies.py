@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 
 from shardlift.model.cluster_objects import Body, ClusterObjects, ObjectKind
-from shardlift.planning.restoring.patterns import matches
+from shardlift.planning.restoring.templates import Templates
 
 _SETTINGS = {
     "index.default_pipeline": ObjectKind.INGEST_PIPELINE,
@@ -44,7 +44,7 @@ def missing_dependencies(
 
     `restored`: the new names by the old ones.
     """
-    todo = [one for old, new in restored.items() for one in _of_restored(old, new, saved, target)]
+    todo = [*_of_restored(restored, saved, target)]
     found: dict[Key, Dependency] = {}
     for one in todo:  # grows meanwhile
         if one.key not in found:
@@ -84,10 +84,11 @@ def creation_body(kind: ObjectKind, body: Body, *, typeless: bool) -> Body:
     return body
 
 
-def stream_template(name: str, objects: ClusterObjects) -> str | None:
-    """Return the index template with which a data stream of this name can roll over."""
-    winner = _winning_template(name, objects)
-    return winner if winner and "data_stream" in objects.of_kind(ObjectKind.INDEX_TEMPLATE)[winner] else None
+def streams_without_template(names: Iterable[str], saved: ClusterObjects, target: ClusterObjects) -> list[str]:
+    """Return the data streams among these names that cannot roll over, even with the saved templates."""
+    current, earlier = Templates(target), Templates(saved)
+    streams = (name for name in names if name in target.data_streams)
+    return [name for name in streams if not (current.find_for_stream(name) or earlier.find_for_stream(name))]
 
 
 def is_internal(name: str, body: Body) -> bool:
@@ -95,36 +96,21 @@ def is_internal(name: str, body: Body) -> bool:
     return name.startswith(".") or (bool(patterns) and all(one.startswith(".") for one in patterns))
 
 
-def _of_restored(old: str, new: str, saved: ClusterObjects, target: ClusterObjects) -> Iterator[Dependency]:
-    if new in target.data_streams:
-        if template := stream_template(new, target) or stream_template(new, saved):
-            yield Dependency(ObjectKind.INDEX_TEMPLATE, template, new)
-    elif new in target.indices:
-        yield from _of_settings(target.indices[new].settings, new)
-        if old == new and not any(new in members for members in target.data_streams.values()):
-            # The next index of its series needs them. A template that matches in the target has taken their place.
-            for kind, name in _matching_templates(new, target) or _matching_templates(new, saved):
-                yield Dependency(kind, name, new, optional=True)
-        if old == new and (policy := saved.ism_policies.get(old)):
-            yield Dependency(ObjectKind.ISM_POLICY, policy, new)
-
-
-def _matching_templates(index: str, objects: ClusterObjects) -> list[Key]:
-    """One composable template takes precedence over all legacy templates, which are merged."""
-    if winner := _winning_template(index, objects):
-        return [(ObjectKind.INDEX_TEMPLATE, winner)]
-    return [
-        (ObjectKind.LEGACY_TEMPLATE, name) for name in _matching(index, objects.of_kind(ObjectKind.LEGACY_TEMPLATE))
-    ]
-
-
-def _winning_template(index: str, objects: ClusterObjects) -> str | None:
-    templates = objects.of_kind(ObjectKind.INDEX_TEMPLATE)
-    return max(_matching(index, templates), key=lambda name: templates[name].get("priority", 0), default=None)
-
-
-def _matching(index: str, templates: Mapping[str, Body]) -> list[str]:
-    return [name for name, body in templates.items() if any(matches(one, index) for one in body["index_patterns"])]
+def _of_restored(restored: Mapping[str, str], saved: ClusterObjects, target: ClusterObjects) -> Iterator[Dependency]:
+    current, earlier = Templates(target), Templates(saved)
+    backing = {index for members in target.data_streams.values() for index in members}
+    for old, new in restored.items():
+        if new in target.data_streams:
+            if template := current.find_for_stream(new) or earlier.find_for_stream(new):
+                yield Dependency(ObjectKind.INDEX_TEMPLATE, template, new)
+        elif new in target.indices:
+            yield from _of_settings(target.indices[new].settings, new)
+            if old == new and new not in backing:
+                # The next index of its series needs them. A template that matches in the target has taken their place.
+                for kind, name in current.find_for_index(new) or earlier.find_for_index(new):
+                    yield Dependency(kind, name, new, optional=True)
+            if old == new and (policy := saved.ism_policies.get(old)):
+                yield Dependency(ObjectKind.ISM_POLICY, policy, new)
 
 
 def _of_settings(settings: Body, user: str) -> Iterator[Dependency]:

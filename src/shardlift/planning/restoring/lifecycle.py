@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 
 from shardlift.model.cluster_objects import Body, ClusterObjects, IndexLinks, ObjectKind
-from shardlift.planning.restoring.patterns import matches
+from shardlift.planning.restoring.patterns import PatternIndex
 from shardlift.text.printed import request
 
 ILM_POLICY = "index.lifecycle.name"
@@ -48,15 +48,16 @@ def find_assignments(
 ) -> Iterator[Assignment]:
     """Yield the policy of each restored index that has one. `restored`: the new names by the old ones."""
     streams = {index: stream for stream, members in target.data_streams.items() for index in members}
+    write_indices, ism_templates = _find_write_indices(target), _IsmTemplates(target)
     for old, new in restored.items():
         if (index := target.indices.get(new)) is None:
             continue
         created_ms = _to_ms(index.settings.get("index.creation_date", "0"))
-        rolled_ms = index.rolled_over_ms or (now_ms if _is_write_index(new, target) else created_ms)
+        rolled_ms = index.rolled_over_ms or (now_ms if new in write_indices else created_ms)
         if policy := index.settings.get(ILM_POLICY):
             due_ms = _ilm_deletion_ms(_body(ObjectKind.ILM_POLICY, policy, saved, target), index, created_ms, rolled_ms)
             yield Assignment(new, ObjectKind.ILM_POLICY, policy, _is_soon(due_ms, now_ms), attached=True)
-        current = target.ism_policies.get(new) or _ism_policy_by_template(streams.get(new, new), created_ms, target)
+        current = target.ism_policies.get(new) or ism_templates.find_policy(streams.get(new, new), created_ms)
         if policy := current or (saved.ism_policies.get(old) if old == new else None):
             due_ms = _ism_deletion_ms(_body(ObjectKind.ISM_POLICY, policy, saved, target), created_ms, rolled_ms)
             yield Assignment(new, ObjectKind.ISM_POLICY, policy, _is_soon(due_ms, now_ms), attached=bool(current))
@@ -71,13 +72,13 @@ def _body(kind: ObjectKind, name: str, saved: ClusterObjects, target: ClusterObj
     return policy
 
 
-def _is_write_index(index: str, target: ClusterObjects) -> bool:
-    if any(members[-1:] == (index,) for members in target.data_streams.values()):
-        return True
-    return any(
-        (definition or {}).get("is_write_index", len(target.members(alias)) == 1)
-        for alias, definition in target.aliases.get(index, {}).items()
-    )
+def _find_write_indices(target: ClusterObjects) -> set[str]:
+    return {index for members in target.data_streams.values() for index in members[-1:]} | {
+        index
+        for members in target.group_by_alias().values()
+        for index, definition in members.items()
+        if (definition or {}).get("is_write_index", len(members) == 1)
+    }
 
 
 def _ilm_deletion_ms(policy: Body, index: IndexLinks, created_ms: int, rolled_ms: int) -> int | None:
@@ -89,16 +90,25 @@ def _ilm_deletion_ms(policy: Body, index: IndexLinks, created_ms: int, rolled_ms
     return (origin_ms or (rolled_ms if rolls_over else created_ms)) + _to_ms(phases["delete"].get("min_age", ""))
 
 
-def _ism_policy_by_template(name: str, created_ms: int, target: ClusterObjects) -> str | None:
-    """Return the policy that ISM will attach by itself. It only takes indices that are newer than the template."""
-    candidates = [
-        (template.get("priority", 0), policy)
-        for policy, body in target.of_kind(ObjectKind.ISM_POLICY).items()
-        for template in body["policy"].get("ism_template") or ()
-        if template.get("last_updated_time", 0) < created_ms
-        and any(matches(pattern, name) for pattern in template["index_patterns"])
-    ]
-    return max(candidates)[1] if candidates and not name.startswith(".") else None
+class _IsmTemplates:
+    """The `ism_template` entries of all policies."""
+
+    def __init__(self, target: ClusterObjects) -> None:
+        self._templates = [
+            (policy, template)
+            for policy, body in target.of_kind(ObjectKind.ISM_POLICY).items()
+            for template in body["policy"].get("ism_template") or ()
+        ]
+        self._patterns = PatternIndex(template["index_patterns"] for _, template in self._templates)
+
+    def find_policy(self, name: str, created_ms: int) -> str | None:
+        """Return the policy that ISM will attach by itself. It only takes indices that are newer than the template."""
+        candidates = [
+            (template.get("priority", 0), policy)
+            for policy, template in (self._templates[at] for at in self._patterns.find(name))
+            if template.get("last_updated_time", 0) < created_ms
+        ]
+        return max(candidates)[1] if candidates and not name.startswith(".") else None
 
 
 def _ism_deletion_ms(policy: Body, created_ms: int, rolled_ms: int) -> int | None:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Sequence
+
 
 def matches(pattern: str, name: str) -> bool:
     first, *parts = pattern.split("*")
@@ -13,3 +15,19 @@ def matches(pattern: str, name: str) -> bool:
             return False
         at += len(part)
     return name.startswith(first) and name[at:].endswith(parts[-1])
+
+
+class PatternIndex:
+    """Finds the groups of patterns that match a name. It tries only patterns with the same literal prefix."""
+
+    def __init__(self, groups: Iterable[Sequence[str]]) -> None:
+        self._by_prefix: dict[str, list[tuple[int, str]]] = {}
+        for position, patterns in enumerate(groups):
+            for pattern in patterns:
+                self._by_prefix.setdefault(pattern.partition("*")[0], []).append((position, pattern))
+        self._lengths = {len(prefix) for prefix in self._by_prefix}
+
+    def find(self, name: str) -> list[int]:
+        """Return the positions of the groups with a matching pattern, in ascending order."""
+        candidates = (one for length in self._lengths for one in self._by_prefix.get(name[:length], ()))
+        return sorted({position for position, pattern in candidates if matches(pattern, name)})

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+import re
+from collections import defaultdict
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
 from shardlift.errors import UsageError
@@ -18,6 +20,8 @@ BACKING = (".ds-", ".fs-")  # the engines rename what follows these
 AUDIT_LOG = "security-auditlog-"  # every secured OpenSearch cluster creates one a day
 SECURITY_FEATURE = "security"
 _SECURITY = (".security", ".opendistro_security")
+_BACKING_MARKER = re.compile(r"(?<=[.-])[df]s-")
+_DATE = re.compile(r"\d{4}\.\d\d\.\d\d")
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,10 +38,7 @@ class Selection:
 
 def select(contents: Contents, wanted: str, saved_streams: Mapping[str, Sequence[str]]) -> Selection:
     """`wanted`: names and patterns joined by commas. Raises UsageError if it selects nothing, except for NO_INDICES."""
-    streams = {
-        stream: [one for one in contents.indices if _backs(one, stream) or one in saved_streams.get(stream, ())]
-        for stream in contents.data_streams
-    }
+    streams = _group_backing_indices(contents, saved_streams)
     backing = {index for members in streams.values() for index in members}
     known = [*(one for one in contents.indices if one not in backing), *streams]
     matched, explicit = set[str](), set[str]()
@@ -103,9 +104,25 @@ def _nothing_selected(wanted: str, left_out: Collection[str], contents: Contents
     return UsageError(f"{wanted} matches {problem}", field="indices", value=wanted, remedy=remedy)
 
 
-def _backs(index: str, stream: str) -> bool:
-    """Return whether this is an index of the data stream: `.ds-NAME-2026.01.05-000001`, perhaps behind a prefix."""
-    ends = (index.partition(f"{kind[1:]}{stream}-")[2] for kind in BACKING)
-    return any(
-        end.replace(".", "").replace("-", "").isdecimal() and end.count("-") <= end.count(".") // 2 for end in ends
-    )
+def _group_backing_indices(contents: Contents, saved_streams: Mapping[str, Sequence[str]]) -> dict[str, list[str]]:
+    """Return the indices of each data stream in the snapshot, which does not record them."""
+    saved: defaultdict[str, set[str]] = defaultdict(set)
+    for stream, members in saved_streams.items():
+        for index in members:
+            saved[index].add(stream)
+    streams: dict[str, list[str]] = {stream: [] for stream in contents.data_streams}
+    for index in contents.indices:
+        for stream in {*saved[index], *_derive_stream_names(index)}:
+            if stream in streams:
+                streams[stream].append(index)
+    return streams
+
+
+def _derive_stream_names(index: str) -> Iterator[str]:
+    """Yield each possible NAME in `.ds-NAME-2026.01.05-000001`. The date is optional, and there can be a prefix."""
+    dated, _, generation = index.rpartition("-")
+    undated, _, date = dated.rpartition("-")
+    for marker in _BACKING_MARKER.finditer(dated) if generation.isdecimal() else ():
+        yield dated[marker.end() :]
+        if _DATE.fullmatch(date):
+            yield undated[marker.end() :]
