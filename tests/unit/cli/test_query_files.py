@@ -11,8 +11,9 @@ from hypothesis import strategies as st
 
 from shardlift.comparing.answers import path_of, request_of
 from shardlift.comparing.own import repeatable, shape_key
-from shardlift.comparing.reading.entries import Skip
+from shardlift.comparing.reading.entries import HARMLESS, Skip
 from shardlift.comparing.reading.query_file import QueryFile
+from tests.support.call_counts import counted
 
 NOW = datetime(2026, 1, 5, 2, 0, tzinfo=UTC)
 BODY = {"query": {"match": {"title": 'a "b" #1 // c'}}}
@@ -32,6 +33,15 @@ FORMS = {
     "multi-line curl": f"$ curl -X POST \"$ES/shop/_search\" \\\n  --data-binary '\n{json.dumps(BODY, indent=2)}\n'",
     "curl on Windows": f"curl.exe es:9200/shop/_search ^\n -d {json.dumps(TEXT)}",
     "curl with a here-document": f"curl es:9200/shop/_msearch --data-binary @- <<'EOF'\n{{}}\n{TEXT}\nEOF\n",
+    "curl with redirections": f"curl es:9200/shop/_search 2>/dev/null >out <in 2>&1 -d '{TEXT}' &>>log",
+    "curl with a here-string": f"curl localhost/shop/_search -d @- <<<'{TEXT}'",
+    "curl with an indented here-document": f"curl es/shop/_search -d @- <<-EOF | jq .\n\t{TEXT}\n\tEOF\n",
+    "curl with a continued URL": f"curl http://es/shop/\\\n_search -d '{TEXT}' |\n  python3 -m json.tool",
+    "curl in a substitution": f'found="$(curl -s "$ES/shop/_search" -d \'{TEXT}\')"',
+    "curl in a container": f"docker compose exec -T es /usr/bin/curl ${{HOST}}:${{PORT}}/shop/_search -d '{TEXT}'",
+    "curl with assigned variables": f"U=http://es/shop; B='{TEXT}'; curl \"$U/_search\" -d @- <<EOF\n$B\nEOF",
+    "curl in a condition": f"if ! curl -f $ES/shop/_search -d '{TEXT}'; then exit 1; fi",
+    ".http with any name for the host": f"@token = {'x' * 900}\nPOST {{{{es}}}}/shop/_search\n\n{TEXT}",
     ".http": f"@name = shop\n### one\nPOST {{{{baseUrl}}}}/{{{{name}}}}/_search HTTP/1.1\nAccept: */*\n\n{TEXT}\n###",
     "operations": '{"operation-type": "search", "index": "{{ name | default(\'shop\') }}", "body": ' + TEXT + "},",
     "track": json.dumps({"schedule": [{"operation": {"operation-type": "search", "index": "shop", "body": BODY}}]}),
@@ -119,7 +129,11 @@ FRAGMENTS = {
     "{% if large %}": [(1, Skip.DIRECTIVE)],
     'GET a/_search\n{"query": {"match_all": {}}': [(2, Skip.INVALID_JSON)],
     'GET a/_search\n{"query": {"match":': [(2, Skip.INVALID_JSON)],
-    "ls /*": [(1, Skip.UNRECOGNIZED)],
+    "tidy /*": [(1, Skip.UNRECOGNIZED)],
+    "ls /*": [(1, Skip.SHELL)],
+    "set -e; echo 'GET a/_search'": [(1, Skip.SHELL)],
+    'cat >query.json <<EOF\n{"size": 1}\nEOF': [(1, Skip.SHELL)],
+    "curl -XPOST es/a/_refresh &&\n sleep 1; curl es/e/_count": [(1, Skip.NOT_A_SEARCH), (2, "/e/_count")],
     'POST _ingest/pipeline/p/_simulate?verbose\n{"docs": []}': [(1, "/_ingest/pipeline/p/_simulate")],
     FORMS["slow log"]: [(1, "/shop/_search")],
     FORMS["slow log"][:-20]: [(1, Skip.TRUNCATED)],
@@ -136,6 +150,129 @@ def test_every_entry_is_used_or_counted_whatever_surrounds_it(fragments: list[st
         offset += one.count("\n") + 1
     file = QueryFile.of("\n".join(fragments).replace("\n", newline))
     assert sorted([*((one.line, path_of(one)) for one in file.queries), *file.skipped]) == expected
+
+
+def summarize(text: str) -> list[str]:
+    """Return the path of each query, followed by the reasons that fail the CI gate."""
+    file = QueryFile.of(text)
+    return [*map(path_of, file.queries), *(reason for _, reason in file.skipped if reason not in HARMLESS)]
+
+
+@pytest.mark.parametrize(
+    ("text", "paths"),
+    [
+        ("curl -XPOST es/shop/_refresh && curl es/shop/_count", ["/shop/_count"]),
+        ("curl es/a/_count; curl es/b/_count || curl es/c/_count &", ["/a/_count", "/b/_count", "/c/_count"]),
+        ("diff <(curl es/a/_count) <(curl es/b/_count)", ["/a/_count", "/b/_count"]),
+        ("n=$(\n  curl es/a/_count\n)", ["/a/_count"]),
+        ("export ES=http://es:9200\ncurl $ES/_count", ["/_count"]),
+        ("TAG=new\ncurl es/a/_count?q=$TAG", ["/a/_count?q=new"]),
+        ("curl -X $METHOD $AUTH http://$HOST/_count", ["/_count"]),
+        ("curl -sGd q=a --url-query df=b es/a/_count", ["/a/_count?q=a&df=b"]),
+        ('curl es/a/_count -d @- <<\'EOF\'\n{"query": {"term": {"a": "$TAG"}}}\nEOF', ["/a/_count"]),
+        ('curl $ES/_msearch -d \'{"index": "a"}\n{}\n\'', ["/a/_search"]),
+        ("POST {{es}}/shop/_doc/_search", ["/shop/_doc/_search"]),
+        ('GET a/_search/template\n{"source": {"size": "{{n}}"}, "params": {"n": 1}}', ["/a/_search/template"]),
+        ('GET a/_search\n{"suggest": {"s": {"phrase": {"collate": {"query": "{{suggestion}}"}}}}}', ["/a/_search"]),
+        ('POST _ingest/pipeline/_simulate\n{"pipeline": {"description": "{{a}}"}}', ["/_ingest/pipeline/_simulate"]),
+        ('GET a/_count\n\n> {%\n  client.log("done");\n%}\n>> count.json', ["/a/_count"]),
+    ],
+)
+def test_each_search_is_read_as_its_client_would_send_it(text: str, paths: list[str]) -> None:
+    assert summarize(text) == paths
+
+
+@pytest.mark.parametrize(
+    ("text", "reason"),
+    [
+        ('curl es/a/_search -d @- <<EOF\n{"query": {"term": {"a": "$TAG"}}}\nEOF', Skip.VARIABLE),
+        ('curl "es/a/_search?q=$TAG"', Skip.VARIABLE),
+        ('curl "es/a/_search?q=`date`"', Skip.VARIABLE),
+        ("curl es/sh$REST/_search", Skip.VARIABLE),
+        ("curl.exe es/%INDEX%/_search", Skip.VARIABLE),
+        ('curl "$INDEX_URL/_search"', Skip.VARIABLE),
+        ('curl "$TARGET/_doc/_search"', Skip.VARIABLE),
+        ("curl ${ES}_search", Skip.VARIABLE),
+        ("curl $URL", Skip.VARIABLE),
+        ('curl es/a/_search "$@"', Skip.VARIABLE),
+        ("i=a\nif true; then i=b; fi\ncurl es/$i/_search", Skip.VARIABLE),
+        ("i=a\nfor i in b c; do curl es/$i/_search; done", Skip.VARIABLE),
+        ('POST {{es}}/a/_search\n\n{"query": {"term": {"a": "{{tag}}"}}}', Skip.VARIABLE),
+        ('GET a/_search\n{"query": {"term": {"${field}": 1}}}', Skip.VARIABLE),
+        ('GET a/_search/template\n{"id": "t", "params": {"a": "{{tag}}"}}', Skip.VARIABLE),
+        ("GET a/_search?q={{tag}}", Skip.VARIABLE),
+        ("GET {{url}}/_search", Skip.VARIABLE),
+        (f"@tag = {'x' * 900}\nGET a/_search?q={{{{tag}}}}", Skip.VARIABLE),
+        ('{"operation-type": "raw-request", "path": "/a/_search", "body": {"size": {{ n }} }}', Skip.VARIABLE),
+        ('{"operation-type": "{{ type }}"}', Skip.VARIABLE),
+        ("echo '{}' | curl es/a/_search -d @-", Skip.EXTERNAL_BODY),
+        ("curl -G es/a/_search --data-urlencode q@terms.txt", Skip.EXTERNAL_BODY),
+        ("curl es/a/_refresh es/a/_search", Skip.OTHER_COMMAND),
+        ("true && wget -O- es/a/_search", Skip.OTHER_COMMAND),
+        ("n=`curl es/a/_count`", Skip.OTHER_COMMAND),
+        ("cat indices | xargs -I@ curl es/@/_search", Skip.OTHER_COMMAND),
+        ("#!/bin/sh\nssh es1 'curl localhost:9200/a/_search'", Skip.OTHER_COMMAND),
+        ("curl es/a/_search --data-binary=@query.json", Skip.EXTERNAL_BODY),
+        ("#!/bin/sh\n  -d '{}'", Skip.INVALID_COMMAND),
+        ("echo 'unclosed", Skip.INVALID_COMMAND),
+        ("curl https://proxy/engine/a/_doc/_search", Skip.OTHER_PATH),
+        ("curl 'kibana/api/console/proxy?path=a/_search&method=GET'", Skip.OTHER_PATH),
+        ("GET a/_knn_search", Skip.OTHER_PATH),
+        ("GET a/_search;", Skip.OTHER_PATH),
+    ],
+)
+def test_a_search_that_cannot_be_read_faithfully_fails_the_gate(text: str, reason: Skip) -> None:
+    assert summarize(text) == [reason]
+
+
+SCRIPT = """#!/usr/bin/env bash
+set -euo pipefail
+ES=${ES:-http://localhost:9200}
+OPTIONS=(--silent --fail)
+log() {
+    printf '%s\\n' "$*" >&2  # it's only a log
+}
+[[ -n $ES ]] || { log "no URL"; exit 2; }
+case $1 in
+    load | all) ./load.py --count $((2 * (3 + 4))) ;;
+    *) log 'nothing to do' ;;
+esac
+head -n 3 books.json
+until curl "${OPTIONS[@]}" "$ES/_cluster/health"; do sleep 1; done
+"""
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        SCRIPT,
+        'set -e\nES=http://es:9200\necho "Loading $ES"\n[ -f a ] || exit 1\ncommand -v curl\ncurl $ES',
+        "POST _bulk\nContent-Type: application/x-ndjson\n\n< bulk.json",
+        'POST _snapshot/a/b/_restore\n{"indices": ["shop"]}',
+        'PUT _snapshot/a/b\n{"indices": "shop", "ignore_unavailable": true}',
+        'PUT shop/_doc/1\n{"index": "a", "size": 3}',
+        "curl -XDELETE $URL",
+        'curl -XPOST "$ES/$INDEX/_doc/$ID" -d "$DOCUMENT"',
+        "curl $ES/_cat/indices/$INDEX",
+        "GET _plugins/_alerting/monitors/_search",
+        '{"operation-type": "raw-request", "method": "PUT", "path": "/a", "body": {"path": {{ n }} }}',
+        '{"operation": {"operation-type": "raw-request", "method": "POST", "path": "/a/_close", "n": {{ n }} }}',
+    ],
+)
+def test_shell_commands_and_writes_do_not_fail_the_gate(text: str) -> None:
+    assert summarize(f"{text}\ncurl es/shop/_count") == ["/shop/_count"]
+
+
+@pytest.mark.parametrize(
+    "part", ["echo a\n", "curl a/_count;", "echo '\"'\"\n", "a=$(", "cat <<A ", "a=$a$a\n", "> {%\n", "{}", "read a b "]
+)
+def test_steps_are_proportional_to_the_length(part: str) -> None:
+    steps = []
+    for count in (100, 400):
+        with counted() as calls:
+            QueryFile.of(part * count)
+        steps += calls
+    assert steps[1] < 4.4 * steps[0]
 
 
 @pytest.mark.parametrize(("depth", "skipped"), [(20, []), (45, []), (60, [Skip.TOO_DEEP]), (5000, [Skip.TOO_DEEP])])

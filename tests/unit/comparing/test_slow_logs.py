@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gzip
+import json
 import tracemalloc
 from pathlib import Path
 
@@ -12,7 +13,7 @@ from hypothesis import strategies as st
 
 from shardlift.cli.options.query_file import read_query_file
 from shardlift.comparing.own import repeatable
-from shardlift.comparing.reading.entries import Skip
+from shardlift.comparing.reading.entries import FILE_BYTES_MAX, HARMLESS, Skip
 from shardlift.comparing.reading.query_file import QueryFile
 from shardlift.comparing.reading.sampling import LogSampler
 from shardlift.errors import UsageError
@@ -31,6 +32,84 @@ def test_each_layout_of_each_engine_is_read(release: str) -> None:
     assert (len(terms["query"]["terms"]["pages"]), {one.indices for one in file.queries}) == (1500, {(INDEX,)})
     assert [repeatable(one, NOW).body for one in file.queries[4:]] == bodies[:3] * has_text_layout
     assert file.skipped == [(8, Skip.TRUNCATED)] * has_text_layout
+
+
+def print_with_jq(line: str, **options) -> str:
+    return json.dumps(json.loads(line), **options) if line.startswith("{") else line
+
+
+def embed_source(line: str) -> str:
+    """Elasticsearch 7.1 wrote the source as an object."""
+    entry = json.loads(line) if line.startswith("{") else {}
+    return json.dumps({**entry, "source": json.loads(entry["source"])}) if "source" in entry else line
+
+
+COLLECTORS = {
+    "docker compose logs": "es01-1  | {}".format,
+    "docker logs -t": "2026-01-05T02:00:00.123456789Z {}".format,
+    "grep": "h1/books_index_search_slowlog.json:17:{}".format,
+    "journalctl": "Jan 05 02:00:00 h1 opensearch[812]: {}".format,
+    "Docker's log file": lambda line: json.dumps({"log": f"{line}\n", "stream": "stdout"}, separators=(",", ":")),
+    "jq .": lambda line: print_with_jq(line, indent=2),
+    "jq -cS": lambda line: print_with_jq(line, sort_keys=True, separators=(",", ":")),
+    "source as an object": embed_source,
+}
+# The entry that the engine writes when the slow log is enabled mentions the slow log, but is no part of it.
+UPDATE = "[journal] updating [index.search.slowlog.threshold.query.trace] from [-1] to [0ms]"
+SERVER_LINES = (
+    json.dumps({"type": "server", "timestamp": "2026-01-05T02:00:00,000Z", "level": "INFO", "message": UPDATE}),
+    f"[2026-01-05T02:00:00,000][INFO ][o.o.c.s.IndexScopedSettings] [h1] {UPDATE}",
+)
+
+
+def read_sample(file: Path, lines: list[str]) -> tuple[QueryFile, dict[Skip, int]]:
+    """Return what the server reads, and how many entries the command has dropped."""
+    file.write_text("\n".join(lines), "utf-8")
+    fields = read_query_file(file)
+    sampling = fields.get("sampling", {"gaps": [], "skipped": []})
+    dropped = {one["reason"]: one["count"] for one in sampling["skipped"]}
+    return QueryFile.of(fields["queries"], dict(sampling["gaps"])), dropped
+
+
+@pytest.mark.parametrize("collector", COLLECTORS)
+def test_prefixes_and_other_layouts_change_no_query(collector: str, tmp_path: Path) -> None:
+    def describe(file: QueryFile) -> list[object]:
+        return [(one.indices, one.body) for one in file.queries] + [reason for _, reason in file.skipped]
+
+    lines = [*map(COLLECTORS[collector], ENTRIES)]
+    assert describe(QueryFile.of("\n".join(lines))) == describe(QueryFile.of("\n".join(ENTRIES)))
+    (found, dropped), (plain, plain_dropped) = (read_sample(tmp_path / "log", one) for one in (lines, ENTRIES))
+    assert (describe(found), dropped) == (describe(plain), plain_dropped)
+
+
+@pytest.mark.parametrize("collector", ["docker compose logs", "docker logs -t", "Docker's log file", "jq ."])
+def test_a_large_log_with_server_entries_is_sampled(collector: str, tmp_path: Path) -> None:
+    padded = json.dumps({**json.loads(ENTRIES[0]), "id": "x" * (FILE_BYTES_MAX // 10)})
+    lines = [*map(COLLECTORS[collector], [*SERVER_LINES, *[padded] * 20])]
+    file, dropped = read_sample(tmp_path / "log", [*lines, "GET a/_count"])
+    first, last = (sum(one.count("\n") + 1 for one in lines[:count]) + 1 for count in (2, len(lines)))
+    assert ([one.line for one in file.queries], file.skipped) == ([first, last], [])
+    assert dropped == {Skip.OTHER_LOG: 2, Skip.SAME_SHAPE: 19}
+
+
+@pytest.mark.parametrize(
+    "record",
+    [
+        {"events": [{"message": ENTRIES[0]}]},
+        {"log": ENTRIES[0][:600], "stream": "stdout"},
+        {key: one for key, one in json.loads(ENTRIES[0]).items() if key != "source"},
+        {key: one for key, one in json.loads(ENTRIES[0]).items() if key != "search_type"},
+    ],
+    ids=["unknown wrapper", "split by Docker", "no source", "no search type"],
+)
+def test_an_unreadable_entry_fails_the_gate(record: object) -> None:
+    ((_, reason),) = QueryFile.of(json.dumps(record)).skipped
+    assert reason not in HARMLESS
+
+
+def test_a_document_that_resembles_a_log_entry_hides_no_search(tmp_path: Path) -> None:
+    file, _ = read_sample(tmp_path / "log", ["POST logs/_doc", SERVER_LINES[0], '{"index": "shop", "size": 1}'])
+    assert [one.indices for one in file.queries] == [("shop",)]
 
 
 @seed(68)

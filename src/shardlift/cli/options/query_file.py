@@ -11,7 +11,7 @@ from dataclasses import asdict
 from pathlib import Path
 
 from shardlift.comparing.reading.entries import FILE_BYTES_MAX
-from shardlift.comparing.reading.sampling import LogSampler
+from shardlift.comparing.reading.sampling import LogSampler, join_log_entries
 from shardlift.errors import UsageError
 from shardlift.text.readable import size
 
@@ -27,8 +27,8 @@ def read_query_file(file: Path) -> dict[str, object]:
 
     sampler, other_bytes = LogSampler(), 0
     try:
-        for line, size_bytes in _read_lines(file):
-            other_bytes += 0 if sampler.add(line.removesuffix("\n")) else size_bytes
+        for line, size_bytes in join_log_entries(_read_lines(file)):
+            other_bytes += 0 if sampler.add(line) else size_bytes
             if other_bytes > FILE_BYTES_MAX:
                 problem = f"has more than {size(FILE_BYTES_MAX)} that are not slow log entries"
                 raise invalid(problem, "keep a few searches of each kind")
@@ -47,7 +47,7 @@ def _read_lines(file: Path) -> Iterator[tuple[str, int]]:
         wide = source.peek(2).startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
         with io.TextIOWrapper(source, "utf-16" if wide else "latin-1", errors="replace") as text:
             while line := text.readline(_LINE_MAX):
-                yield line if wide else _decode(line.encode("latin-1")), len(line)
+                yield (line if wide else _decode(line.encode("latin-1"))).removesuffix("\n"), len(line)
                 while line and not line.endswith("\n"):
                     line = text.readline(_LINE_MAX)
 

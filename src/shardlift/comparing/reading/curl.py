@@ -1,113 +1,104 @@
-"""Reads a curl command. `shlex` cannot tell where a command ends, or whether the shell would expand a variable."""
+"""Reads the arguments of a curl command."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from urllib.parse import quote
 
 from shardlift.comparing.reading.entries import Skip
+from shardlift.comparing.reading.shell import Word
 
-_PART = re.compile(
-    r"(?P<space>[ \t]+|[\\^`][ \t]{0,20}\n)"
-    r"|<<-? ?['\"]?(?P<heredoc>\w{1,40})['\"]?"
-    r"|(?P<end>[\n|;>&])"
-    r"|\$'(?P<escaped>(?:[^'\\]|\\[\s\S])*)'"
-    r"|'(?P<single>[^']*)'"
-    r'|"(?P<double>(?:[^"\\]|\\[\s\S])*)"'
-    r"|(?P<unclosed>\$?'|\")"
-    r"|\\(?P<literal>.)"
-    r"|(?P<plain>[^\s'\"\\|;><&](?:[^\s'\"\\|;><&]|&(?=\w))*|[\s\S])"
-)
-_ESCAPE = re.compile(r"\\([\s\S])")
-_EXPANSION = re.compile(r"(?<!\\)\$[\w{(]")
 _SHORT_WITH_VALUE = re.compile(r"-[A-Za-z]{0,10}?([XdHuoEAbcemwxTFKD])([\s\S]*)")
-_DATA = frozenset({"-d", "--data", "--data-raw", "--data-binary", "--data-ascii", "--data-urlencode", "--json"})
-_LONG_WITH_VALUE = _DATA | {
+_WINDOWS_VARIABLE = re.compile(r"%(?![0-9A-Fa-f]{2})([A-Za-z_]\w{1,80})%")
+DATA_OPTIONS = frozenset({"-d", "--data", "--data-raw", "--data-binary", "--data-ascii", "--data-urlencode", "--json"})
+_LONG_WITH_VALUE = DATA_OPTIONS | {
     "--request", "--url", "--header", "--user", "--output", "--cacert", "--capath", "--cert", "--key", "--pass",
     "--cert-type", "--max-time", "--connect-timeout", "--retry", "--proxy", "--noproxy", "--resolve", "--write-out",
     "--cookie", "--user-agent", "--referer", "--aws-sigv4", "--netrc-file", "--oauth2-bearer", "--upload-file",
+    "--url-query",
 }  # fmt: skip
-_IN_DOUBLE_QUOTES = {'"': '"', "\\": "\\", "$": "$", "`": "`", "\n": ""}
-_IN_DOLLAR_QUOTES = {'"': '"', "\\": "\\", "'": "'", "n": "\n", "t": "\t", "r": "\r"}
+
+Options = Sequence[tuple[str, Word]]
 
 
 @dataclass(frozen=True, slots=True)
-class Command:
-    """`length`: in characters of the text. `url`: empty if the command is invalid. `problem`: with the body."""
+class Request:
+    """`url`: starts with a scheme or a variable. `problem`: why the body is unknown."""
 
-    length: int
-    method: str = ""
-    url: str = ""
+    method: str
+    url: str
     body: str = ""
     problem: Skip | None = None
 
 
-@dataclass(slots=True)
-class _Word:
-    text: str
-    expands: bool = False
+def parse_curl(words: Sequence[Word], standard_input: Word | None) -> list[Request]:
+    """Return a request for each URL. The first word is the program."""
+    if words[0].text.endswith(".exe"):
+        words = [*map(_mark_windows_variables, words)]
+    options = [*_list_options(words[1:])]
+    candidates = [word for name, word in options if name == "--url"]
+    urls = (
+        [word for word in candidates if "/_" in word.text]
+        or [word for word in candidates if "/" in word.text or ":" in word.text][:1]
+        or [word for word in candidates if word.expands][:1]
+    )
+    if urls[1:]:  # options after `--next` apply only to some of them
+        return [Request("GET", _add_scheme(url), problem=Skip.OTHER_COMMAND) for url in urls]
+    requests = [_build_request(_add_scheme(url), options, standard_input) for url in urls]
+    if requests and not requests[0].body and candidates[-1].expands and candidates[-1] is not urls[0]:
+        return [replace(requests[0], problem=Skip.VARIABLE)]  # such as "$@", which may add the body
+    return requests
 
 
-def parse_curl(text: str) -> Command:
-    """Parse the command at the start of the text. An unclosed quote takes the whole text."""
-    parts: list[list[_Word]] = [[]]
-    position, delimiter = 0, ""
-    while (found := _PART.match(text, position)) and not found["end"]:
-        if found["unclosed"]:
-            return Command(len(text))
-        if found[0].startswith("#") and not parts[-1]:
-            break
-        position, delimiter = found.end(), found["heredoc"] or delimiter
-        if found["space"] or found["heredoc"]:
-            parts.append([])
-        else:
-            parts[-1].append(_unquote(found))
-    words = [_Word("".join(x.text for x in one), any(x.expands for x in one)) for one in parts if one]
-    end, standard_input = f"{text}\n".index("\n", position), None
-    if delimiter:
-        standard_input = f"{text[end:]}\n".partition(f"\n{delimiter}\n")[0]
-        end = min(len(text), end + len(standard_input) + 1 + len(delimiter))
-    return _build_command(end, [*_options(words)], standard_input)
+def _mark_windows_variables(word: Word) -> Word:
+    text, count = _WINDOWS_VARIABLE.subn(r"${\1}", word.text)
+    return Word(text, word.expands or bool(count))
 
 
-def _unquote(found: re.Match[str]) -> _Word:
-    kind = str(found.lastgroup)
-    escapes = {"double": _IN_DOUBLE_QUOTES, "escaped": _IN_DOLLAR_QUOTES}.get(kind, {})
-    expands = kind in {"double", "plain"} and bool(_EXPANSION.search(found[kind]))
-    return _Word(_ESCAPE.sub(lambda one: escapes.get(one[1], one[0]), found[kind]), expands)
-
-
-def _options(words: Sequence[_Word]) -> Iterator[tuple[str, _Word]]:
+def _list_options(words: Sequence[Word]) -> Iterator[tuple[str, Word]]:
     """Yield each option with its value. A positional argument is a `--url`."""
     rest = iter(words)
     for word in rest:
         if word.text in _LONG_WITH_VALUE:
-            yield word.text, next(rest, _Word(""))
+            yield word.text, next(rest, Word(""))
+        elif (pair := word.text.partition("="))[0] in _LONG_WITH_VALUE:
+            yield pair[0], Word(pair[2], word.expands)
         elif short := _SHORT_WITH_VALUE.fullmatch(word.text):
-            yield f"-{short[1]}", _Word(short[2], word.expands) if short[2] else next(rest, _Word(""))
+            if "G" in word.text[: short.start(1)]:
+                yield "--get", word
+            yield f"-{short[1]}", Word(short[2], word.expands) if short[2] else next(rest, Word(""))
         elif word.text.startswith("-"):
             yield "--get" if "G" in word.text else word.text, word
-        elif any(character in word.text for character in "/:"):
+        else:
             yield "--url", word
 
 
-def _build_command(length: int, options: Sequence[tuple[str, _Word]], standard_input: str | None) -> Command:
-    urls = [word.text for name, word in options if name == "--url"]
-    if not urls:
-        return Command(length)
-    url = next((one for one in urls if "/_" in one), urls[0])
-    url = f"/{url.split('://', 1)[-1].partition('/')[2]}"  # the host may be a variable, or have credentials
-    method = next((word.text for name, word in options if name in {"-X", "--request"}), "GET")
-    data = [(name, word) for name, word in options if name in _DATA]
-    if any(word.expands for _, word in data):
-        return Command(length, method, url, problem=Skip.VARIABLE)
-    if any(name == "--get" for name, _ in options):
-        pairs = (quote(x.text, "=", errors="replace") if name == "--data-urlencode" else x.text for name, x in data)
-        return Command(length, method, f"{url}{'&' if '?' in url else '?'}{'&'.join(pairs)}")
-    body = "".join(word.text for _, word in data)
-    if body == "@-" and standard_input is not None:
-        return Command(length, method, url, standard_input)
-    external = body.startswith("@") or any(name in {"-T", "--upload-file"} for name, _ in options)
-    return Command(length, method, url, body, Skip.EXTERNAL_BODY if external else None)
+def _add_scheme(word: Word) -> str:
+    url = _mark_windows_variables(word).text
+    return url if url.startswith(("${", "{{", "/")) or "://" in url.partition("?")[0] else f"http://{url}"
+
+
+def _build_request(url: str, options: Options, standard_input: Word | None) -> Request:
+    method = next((word.text for name, word in options if name in {"-X", "--request"} and not word.expands), "GET")
+    names = {name for name, _ in options}
+    data = [(name, word) for name, word in options if name in DATA_OPTIONS]
+    parameters = [(name, word) for name, word in options if name == "--url-query"]
+    if "--get" in names:
+        data, parameters = [], data + parameters
+    if [word.text for _, word in data] == ["@-"] and standard_input is not None:
+        data = [("--data", standard_input)]
+    if any(word.expands for _, word in data + parameters):
+        return Request(method, url, problem=Skip.VARIABLE)
+    if names & {"-T", "--upload-file"} or any("@" in _strip_content(name, word) for name, word in data + parameters):
+        return Request(method, url, problem=Skip.EXTERNAL_BODY)
+    if parameters:
+        pairs = (quote(x.text, "=", errors="replace") if "url" in name else x.text for name, x in parameters)
+        url += ("&" if "?" in url else "?") + "&".join(pairs)
+    return Request(method, url, "".join(word.text for _, word in data))
+
+
+def _strip_content(name: str, word: Word) -> str:
+    """Return the part of an option's value in which `@` refers to a file."""
+    return word.text.partition("=")[0] if "url" in name else word.text[:1]

@@ -20,11 +20,15 @@ class Skip(StrEnum):
     OTHER_BODY = "body of a request that is not a search"
     OTHER_LOG = "log line that is not a search slow log entry"
     DIRECTIVE = "template directive"
+    SHELL = "shell command that is not a search"
     SAME_SHAPE = "enough slow log entries of this shape were kept"
     SAMPLE_FULL = "the slow log has too many different shapes"
     TRUNCATED = "truncated slow log entry"
     INVALID_JSON = "invalid JSON"
     INVALID_COMMAND = "curl command without a URL or a closing quote"
+    OTHER_COMMAND = "possible search that is not a curl command with one URL"
+    OTHER_PATH = "search with an unsupported path"
+    OTHER_LAYOUT = "slow log entry with an unsupported layout"
     TOO_DEEP = f"nested more than {_DEPTH_MAX} levels deep"
     UNRECOGNIZED = "not a request, JSON or a slow log entry"
     NO_BODY = "no search follows this header"
@@ -33,7 +37,7 @@ class Skip(StrEnum):
     OTHER_LANGUAGE = "SQL, PPL, EQL and ES|QL are not supported"
 
 
-HARMLESS = frozenset({Skip.NOT_A_SEARCH, Skip.OTHER_BODY, Skip.OTHER_LOG, Skip.DIRECTIVE, Skip.SAME_SHAPE})
+HARMLESS = frozenset({Skip.NOT_A_SEARCH, Skip.OTHER_BODY, Skip.OTHER_LOG, Skip.DIRECTIVE, Skip.SHELL, Skip.SAME_SHAPE})
 """Any other reason may hide a query that the operator wanted to compare."""
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import bisect
 import itertools
+import json
 from collections import deque
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
@@ -11,7 +12,9 @@ from typing import Any
 
 from shardlift.comparing.reading.entries import JsonObject, RequestLine, Skip, Skipped, Value
 from shardlift.comparing.reading.scanner import Entry, scan, scan_body
+from shardlift.comparing.reading.slow_log import mentions_slow_search, parse_log_record
 from shardlift.comparing.reading.targets import Target
+from shardlift.comparing.reading.variables import has_path_variable, has_variable
 from shardlift.model.comparison import Origin, Query
 
 _HEADER = frozenset({
@@ -30,6 +33,7 @@ _SEARCH_OPERATIONS = frozenset({
 _OPERATION_LISTS = (
     "operations", "operation", "challenges", "test_procedures", "schedule", "parallel", "tasks", "requests", "stream",
 )  # fmt: skip
+_MSEARCH_URL_MAX = 4096  # the engines' default limit; each search gets a copy of the indices and parameters
 _ANY_INDEX = Query(Origin.FILE, (), {})
 
 
@@ -65,6 +69,8 @@ class QueryFile:
                     self._read_request(entry, Target.parse(entry.method, entry.target), entries)
                 case Value(value=list(items)) if items:
                     entries.extendleft(Value(_line_of(one, entry.line), one) for one in reversed(items))
+                case Value() if logged := parse_log_record(entry.value, entry.line):
+                    entries.appendleft(Skipped(entry.line, logged) if isinstance(logged, Skip) else logged)
                 case Value() if not _is_header(entry.value):
                     self._read_record(entry, defaults)
                 case Value():
@@ -78,6 +84,8 @@ class QueryFile:
         bodies = _take_bodies(target, following) if request.bodies is None else request.bodies
         if isinstance(query, Skip):
             self.skipped += [(line, query), *((one.line, Skip.OTHER_BODY) for one in bodies if one.line != line)]
+        elif "_msearch" in target.path and len(request.target) > _MSEARCH_URL_MAX:
+            self.skipped.append((line, Skip.OTHER_PATH))
         elif "_msearch" in target.path:
             self._read_entries(deque(bodies or [Value(line, problem=Skip.NO_BODY)]), query)
         elif len(bodies) > 1:
@@ -93,15 +101,19 @@ class QueryFile:
             return
         query, body = replace(defaults, line=line), record.get("body")
         bodies = scan_body(body, line) if isinstance(body, str) else [] if body is None else [Value(line, body)]
+        bodies = [Value(line, problem=entry.problem)] if entry.problem else bodies
         operation = str(record.get("operation-type", "search"))
         if nested := [record[key] for key in _OPERATION_LISTS if isinstance(record.get(key), dict | list)]:
             self._read_entries(deque(Value(_line_of(one, line), one) for one in nested), defaults)
         elif url := record.get("path") or record.get("url"):
-            request = RequestLine(line, str(record.get("method", "GET")), str(url), bodies)
+            method = str(record.get("method", "GET"))
+            request = RequestLine(line, method if method.isalpha() else "GET", str(url), bodies)
             target = Target.parse(request.method, request.target)
             self._read_request(request, replace(target, params={**target.params, **_params(record)}), deque())
         elif operation in {"esql", "sql", "eql"} or isinstance(record.get("query"), str):
             self.skipped.append((line, Skip.OTHER_LANGUAGE))
+        elif has_path_variable(operation):
+            self.skipped.append((line, Skip.VARIABLE))
         elif operation not in _SEARCH_OPERATIONS:
             self.skipped.append((line, Skip.NOT_A_SEARCH))
         elif entry.problem or "param-source" in record or operation == "vector-search":
@@ -112,18 +124,20 @@ class QueryFile:
             rest = {key: one for key, one in record.items() if key not in {"index", "indices"}}
             self._add(query, record, Value(line, rest))
         else:
-            self.skipped.append((line, Skip.NOT_A_SEARCH))
+            is_logged = mentions_slow_search(json.dumps(record))
+            self.skipped.append((line, Skip.OTHER_LAYOUT if is_logged else Skip.NOT_A_SEARCH))
 
     def _add(self, query: Query, header: Mapping[str, Any], body: Value) -> None:
         named = header.get("index", header.get("indices", list(query.indices)))
         names = named.split(",") if isinstance(named, str) else named
         if not (isinstance(body.value, dict) and isinstance(names, list) and all(isinstance(x, str) for x in names)):
             self.skipped.append((body.line, body.problem or Skip.INVALID_JSON))
-        elif any("{{" in one or "${" in one or one.startswith("$") for one in names):
+            return
+        query = replace(query, indices=tuple(names), body=body.value, params={**query.params, **_params(header)})
+        if has_variable(query):
             self.skipped.append((query.line, Skip.VARIABLE))
         else:
-            params = {**query.params, **_params(header)}
-            self.queries.append(replace(query, indices=tuple(names), body=body.value, params=params))
+            self.queries.append(query)
 
 
 def _line_of(value: object, default: int) -> int:
@@ -169,7 +183,10 @@ def _take_body(entries: deque[Entry]) -> Value | None:
 def _take_bodies(target: Target, entries: deque[Entry]) -> list[Value]:
     """Remove and return the values that belong to a request line."""
     bodies: list[Value] = []
-    if "_msearch" in target.path:
+    if entries and isinstance(first := entries[0], Value) and _is_certain_body(target, first):
+        bodies.append(first)
+        entries.popleft()
+    elif "_msearch" in target.path:
         while entries and isinstance(first := entries[0], Value):
             bodies.append(first)
             entries.popleft()
@@ -182,6 +199,16 @@ def _take_bodies(target: Target, entries: deque[Entry]) -> list[Value]:
     elif target.takes_body and (body := _take_body(entries)):
         bodies.append(body)
     return bodies
+
+
+def _is_certain_body(target: Target, body: Value) -> bool:
+    """Return whether the value is the body of this request, even if it resembles an entry of its own."""
+    if body.problem is Skip.EXTERNAL_BODY:
+        return "_msearch" not in target.path
+    if not isinstance(target.to_query(body.line), Skip) or not target.takes_body or not isinstance(body.value, dict):
+        return False
+    is_cluster_api = target.path[:1] in {("_snapshot",), ("_security",)}
+    return target.writes_document or (is_cluster_api and "indices" in body.value and _is_header(body.value))
 
 
 def _is_action(value: object) -> bool:

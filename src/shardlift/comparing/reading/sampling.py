@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 
 from shardlift.comparing.own import shape_key
@@ -15,6 +16,32 @@ SAMPLE_BYTES_MAX = 1 << 20
 _QUERIES_MAX, _PER_SHAPE, _LINES_LISTED = 1000, 3, 100
 
 
+def join_log_entries(lines: Iterable[tuple[str, int]]) -> Iterator[tuple[str, int]]:
+    """Join the lines of each pretty-printed log entry, as `jq .` prints it. Each line comes with its size."""
+    block: list[tuple[str, int]] = []
+    block_bytes = 0
+    for text, size_bytes in lines:
+        if block and text == "}":
+            joined = "\n".join([*(one for one, _ in block), text])
+            if parse_log_line(_to_one_line(joined), 0) is not None:
+                yield joined, block_bytes + size_bytes
+                block, block_bytes = [], 0
+                continue
+        if block and not (text.startswith((" ", "\t")) and block_bytes < SAMPLE_BYTES_MAX):
+            yield from block
+            block, block_bytes = [], 0
+        if block or text == "{":
+            block.append((text, size_bytes))
+            block_bytes += size_bytes
+        else:
+            yield text, size_bytes
+    yield from block
+
+
+def _to_one_line(text: str) -> str:
+    return " ".join(line.strip() for line in text.split("\n")) if "\n" in text else text
+
+
 @dataclass(slots=True)
 class LogSampler:
     """Takes the lines of a file in order. `gaps`: how many lines were dropped before each kept line, if any."""
@@ -22,6 +49,7 @@ class LogSampler:
     kept: list[str] = field(default_factory=list)
     gaps: Counter[int] = field(default_factory=Counter)
     _lines: int = 0
+    _may_be_document: bool = False
     _queries: int = 0
     _bytes: int = 0
     _shapes: dict[bytes, list[Query]] = field(default_factory=dict)
@@ -29,17 +57,22 @@ class LogSampler:
     _first_lines: defaultdict[Skip, list[str]] = field(default_factory=lambda: defaultdict(list))
 
     def add(self, text: str) -> bool:
-        """Keep or count the next line. Return whether it is a log line."""
-        self._lines += 1
-        entry = parse_log_line(text, self._lines)
-        reason = self._admit(entry, len(text.encode()) + 1) if isinstance(entry, Query) else entry
+        """Keep or count the next line, or the lines of one log entry. Return whether it is a log entry."""
+        first, self._lines = self._lines + 1, self._lines + 1 + text.count("\n")
+        entry = parse_log_line(line := _to_one_line(text), first)
+        # A document can look like a log entry. Without it, its write request would take the next entry as its body.
+        is_document = entry is Skip.OTHER_LOG and self._may_be_document and line.startswith("{")
+        self._may_be_document = entry is None if line.strip() else self._may_be_document
+        entry = None if is_document else entry
+        reason = self._admit(entry, len(line.encode()) + 1) if isinstance(entry, Query) else entry
         if reason is None:
-            self.kept.append(text)
+            self.kept.append(line)
         else:
-            self.gaps[len(self.kept) + 1] += 1
             self._counts[reason] += 1
             if self._counts[reason] <= _LINES_LISTED:
-                self._first_lines[reason].append(str(self._lines))
+                self._first_lines[reason].append(str(first))
+        if dropped := text.count("\n") + (reason is not None):
+            self.gaps[len(self.kept) + 1] += dropped
         return entry is not None
 
     @property

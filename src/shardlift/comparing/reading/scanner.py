@@ -4,27 +4,29 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 
-from shardlift.comparing.reading.curl import parse_curl
+from shardlift.comparing.reading.curl import Request
 from shardlift.comparing.reading.entries import RequestLine, Skip, Skipped, Value, parse_json
-from shardlift.comparing.reading.slow_log import parse_log_line
+from shardlift.comparing.reading.script import Script
+from shardlift.comparing.reading.slow_log import parse_log_line, parse_log_record
+from shardlift.comparing.reading.variables import VALUE_MAX
 from shardlift.model.comparison import Query
 
 Entry = RequestLine | Value | Skipped | Query
 
 _METHODS, _CURL_WORD = "GET|POST|PUT|DELETE|HEAD|PATCH", r"(?:[$%] )?(?:sudo )?curl(?:\.exe)?"
-_REQUEST = re.compile(rf"({_METHODS})[ \t]((?:(?![ \t]\{{(?!\{{))[^\n])*)", re.IGNORECASE)
-_CURL = re.compile(rf"{_CURL_WORD}[ \t]")
+_REQUEST = re.compile(rf"({_METHODS})[ \t](?!-)((?:(?![ \t]\{{(?!\{{))[^\n])*)", re.IGNORECASE)
 _NEXT_REQUEST = re.compile(rf"\n[ \t]{{0,80}}(?:{_METHODS}|{_CURL_WORD})[ \t]", re.IGNORECASE)
 _UNINDENTED = re.compile(r'\n[^\s"}\],]')
 _PARAMETERS = re.compile(r"\n[ \t]{0,80}([?&][^\n]*)")
 _HTTP_HEADER = re.compile(r"\n[ \t]{0,80}(?:[A-Za-z][\w-]{0,80}:(?!\[)|#(?!##)|//)[^\n]*")
-_DEFINITION = re.compile(r"@([\w.-]{1,80}) {0,9}= {0,9}([^\n]{0,200})(?=\n|$)")
+_DEFINITION = re.compile(r"@([\w.-]{1,80}) {0,9}=([^\n]*)")
+_RESPONSE_HANDLER = re.compile(r"(?:>>!?|<>) [^\n]*|[<>] \{%(?:[^%{]|%(?!\})|\{(?!%))*%\}")  # of JetBrains IDEs
 _VARIABLE = re.compile(r"\{\{ ?([\w.-]{1,80}) ?\}\}")
 _JINJA_DEFAULT = re.compile(r"\{\{ ?\w{1,80} ?\| ?default ?\(([^()\n]{0,200})\)( ?\| ?tojson)?[ |a-z]{0,30}\}\}")
-_OPERATION_TYPE = re.compile(r'"operation-type" : "(?!raw-request)([\w-]{1,80})"')
+_OUTLINE = frozenset({'"operation-type"', '"method"', '"path"'})
 _IGNORED = re.compile(r"[ \t\r\f\v\u00a0\ufeff]+|(?:#|//)[^\n]*")
 _TOKEN = re.compile(
     r'"""(?P<long>(?:[^"]|"(?!""))*)"""'
@@ -55,6 +57,23 @@ def _render_default(found: re.Match[str]) -> str:
     return found[1].replace("'", '"') if found[2] else found[1].strip("'\"")
 
 
+def _convert_request(request: Request, line: int) -> RequestLine:
+    bodies = [Value(line, problem=request.problem)] if request.problem else scan_body(request.body, line)
+    return RequestLine(line, request.method, request.url, bodies)
+
+
+def _outline_operation(tokens: Sequence[str]) -> dict[str, str] | None:
+    """Return the type, method and path of one templated benchmark operation. They show whether it can be a search."""
+    depth, fields = 0, []
+    for key, colon, value in zip(tokens, tokens[1:], tokens[2:], strict=False):
+        depth += (key in {"{", "["}) - (key in {"}", "]"})
+        if key in _OUTLINE and colon == ":":
+            fields.append((depth, key.strip('"'), value.strip('"')))
+    depths = [depth for depth, key, _ in fields if key == "operation-type"]
+    own = [(key, value) for depth, key, value in fields if [depth] == depths]
+    return dict(own) if own and len(own) == len(dict(own)) else None
+
+
 @dataclass(slots=True)
 class _Scanner:
     text: str
@@ -63,26 +82,34 @@ class _Scanner:
     _variables: dict[str, str] = field(default_factory=dict)
     _reread_until: int = 0
     _unclosed: set[str] = field(default_factory=set)
+    _next_request: int = -1
 
     def entries(self) -> Iterator[Entry]:
+        script = Script(self.text)
         while self.skip_to_entry():
             line = self.line
             if found := self._take(_DEFINITION.match(self.text, self.position)):
-                self._variables[found[1]] = self._resolve(found[2].strip())[:200]
+                self._define(found[1], self._resolve(found[2].strip()))
             elif found := self._take(_REQUEST.match(self.text, self.position)):
                 yield self._read_request(line, found)
-            elif self._take(_CURL.match(self.text, self.position)):
-                yield self._read_curl(line)
             elif logged := self._log_entry():
                 self._skip_line()
                 yield Skipped(line, logged) if isinstance(logged, Skip) else logged
             elif self.text.startswith("{%", self.position) and self._take(_TOKEN.match(self.text, self.position)):
                 yield Skipped(line, Skip.DIRECTIVE)
-            elif self.text[self.position] in "{[":
-                yield self.read_value()
-            elif self._skip_line().startswith(("< ", "<@")):
+            elif self._take(_RESPONSE_HANDLER.match(self.text, self.position)):
+                yield Skipped(line, Skip.NOT_A_SEARCH)
+            elif self.text.startswith(("< ", "<@"), self.position):
+                self._skip_line()
                 yield Value(line, problem=Skip.EXTERNAL_BODY)
+            elif script.has_command_at(self.position):
+                yield from self._read_commands(script)
+            elif self.text[self.position] in "{[":
+                value = self.read_value()
+                logged = parse_log_record(value.value, line)
+                yield Skipped(line, logged) if isinstance(logged, Skip) else logged or value
             else:
+                self._skip_line()
                 yield Skipped(line, Skip.UNRECOGNIZED)
 
     def skip_to_entry(self) -> bool:
@@ -120,13 +147,9 @@ class _Scanner:
             if word != "\n":
                 parts.append(word)
             self._skip_comments()
-        text = " ".join(parts)
-        if has_template:  # the type of a benchmark operation still shows whether a search is lost
-            types = _OPERATION_TYPE.findall(text)
-            return Value(
-                first_line, {"operation-type": types[0]} if len(types) == 1 else None, Skip.VARIABLE
-            ), depth <= 0
-        return parse_json(text, first_line, closed), depth <= 0
+        if has_template:
+            return Value(first_line, _outline_operation(parts), Skip.VARIABLE), depth <= 0
+        return parse_json(" ".join(parts), first_line, closed), depth <= 0
 
     def _starts_entry(self, previous: str) -> bool:
         """Return whether a new entry starts here, although the current value is incomplete."""
@@ -151,15 +174,18 @@ class _Scanner:
             pass
         return RequestLine(line, found[1], self._resolve("".join(target).partition(" HTTP/")[0]))
 
-    def _read_curl(self, line: int) -> Entry:
-        following = _NEXT_REQUEST.search(self.text, self.position)
-        command = parse_curl(self.text[self.position : following.start() if following else None])
-        if not command.url:
-            self._skip_line()
-            return Skipped(line, Skip.INVALID_COMMAND)
-        self._advance(self.position + command.length)
-        bodies = [Value(line, problem=command.problem)] if command.problem else scan_body(command.body, line)
-        return RequestLine(line, command.method, command.url, bodies)
+    def _read_commands(self, script: Script) -> Iterator[Entry]:
+        if self._next_request < self.position:
+            following = _NEXT_REQUEST.search(self.text, self.position)
+            self._next_request = following.start() if following else len(self.text)
+        entries, end = script.read_line(self.position, self._next_request)
+        for position, entry in entries:
+            self._advance(position)
+            yield Skipped(self.line, entry) if isinstance(entry, Skip) else _convert_request(entry, self.line)
+        self._advance(end)
+
+    def _define(self, name: str, value: str) -> None:
+        self._variables[name] = value if len(value) <= VALUE_MAX else f"{{{{{name}}}}}"
 
     def _resolve(self, text: str) -> str:
         return _VARIABLE.sub(lambda one: self._variables.get(one[1], one[0]), text) if self._variables else text
@@ -178,9 +204,8 @@ class _Scanner:
         self._advance(end + len(closing))
         return True
 
-    def _skip_line(self) -> str:
-        start, self.position = self.position, self._line_end()
-        return self.text[start : self.position]
+    def _skip_line(self) -> None:
+        self.position = self._line_end()
 
     def _line_end(self) -> int:
         end = self.text.find("\n", self.position)

@@ -1,4 +1,4 @@
-"""Reads one line of a search slow log, in the text and JSON layouts of both engines."""
+"""Reads one entry of a search slow log, in the text and JSON layouts of both engines and of log collectors."""
 
 from __future__ import annotations
 
@@ -8,10 +8,21 @@ from collections.abc import Mapping
 from typing import Any
 
 from shardlift.comparing.reading.entries import Skip, parse_json
+from shardlift.comparing.reading.targets import mentions_search
 from shardlift.model.comparison import Origin, Query
 
 _TEXT_LINE = re.compile(r"\[\d{4}-\d\d-\d\d[T ]\d\d:\d\d")
 _JSON_LINE = re.compile(r'\{ ?"(?:@timestamp|type|timestamp)": ?".{0,200}"(?:log\.)?level": ?"')
+_DOCKER_LINE = '{"log":'
+# What `grep`, syslog, `kubectl logs` or Docker puts before a line. It is no comment, request or command.
+_PREFIX = re.compile(
+    r"(?!\s|#|//|(?i:GET|POST|PUT|DELETE|HEAD|PATCH) )(?:(?!curl)[^{\"'$]){1,300}?"
+    r"(?=(?<!\[)\{|\[\d{4}-[\dT:,.+Z -]{10,30}\]\[[A-Z])"
+)
+_CONTAINER_PREFIX = re.compile(r"[\w.-]{1,100}(?:\d| ) {1,100}\| |\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{9}Z ")
+_SEARCH_LOGGER = re.compile(r"(?:i\.s\.s|search\.slowlog)\.(?:query|fetch)|search_(?:request_)?slowlog|search_type\[")
+_WRAPPERS = ("log", "message", "MESSAGE", "@message")
+_WRAPPERS_MAX = 2
 _SHARD = re.compile(r"\[([^\s\[\]]{1,255})\]\[\d{1,9}\]")
 _INDICES = re.compile(r"indices\[{1,2}([^\[\]]{0,4000})\]")  # of OpenSearch's request slow log
 _ECS_PREFIX = "elasticsearch.slowlog."
@@ -20,27 +31,61 @@ _QUOTED = re.compile(r'"(?:[^"\\]|\\.)*"')
 _DECODER = json.JSONDecoder(strict=False)
 
 
-def parse_log_line(text: str, line: int) -> Query | Skip | None:
+def parse_log_line(text: str, line: int, depth: int = 0) -> Query | Skip | None:
     """Return the search, or why this log line has none. None: it is not a log line."""
-    if text.startswith("{") and (_JSON_LINE.match(text) or f'"{_ECS_PREFIX}' in text):
-        entry = parse_json(text, line).value
-        if isinstance(entry, dict):
-            return _parse_fields({key.removeprefix(_ECS_PREFIX): one for key, one in entry.items()}, line)
-        return Skip.TRUNCATED if "slowlog" in text else Skip.OTHER_LOG
-    # Syslog and `grep` put a prefix before the timestamp.
-    prefixed = "took_millis[" in text and not text.lstrip().startswith(("{", '"', "#", "//"))
-    return _parse_message(text, line) if prefixed or _TEXT_LINE.match(text) else None
+    entry = text[prefix.end() :] if (prefix := _PREFIX.match(text)) else text
+    if (found := _parse_json_line(entry, line, depth)) is not None:
+        return found
+    has_fields = "took_millis[" in text and not text.lstrip().startswith(("{", '"', "#", "//"))
+    is_container_output = _CONTAINER_PREFIX.match(text) and not mentions_search(text) and "curl" not in text
+    if has_fields or is_container_output or _TEXT_LINE.match(text) or _TEXT_LINE.match(entry):
+        return _parse_message(text, line)
+    return None
 
 
-def _parse_fields(fields: Mapping[str, Any], line: int) -> Query | Skip | None:
-    if not fields.keys() & {"message", "source"}:
+def parse_log_record(record: object, line: int, depth: int = 0) -> Query | Skip | None:
+    """Return the search of a JSON log entry, or why it has none. None: it is no slow log entry, and contains none."""
+    if not isinstance(record, dict):
         return None
-    message, source = str(fields.get("message", "")), fields.get("source")
-    if "search_type" not in fields or not isinstance(source, str):
-        return _parse_message(message, line)
+    fields = {key.removeprefix(_ECS_PREFIX): one for key, one in record.items()}
+    if "search_type" in fields and ("took_millis" in fields or fields.keys() >= {"source", "message"}):
+        return _parse_fields(fields, line)
+    inner = next((one for key in _WRAPPERS if isinstance(one := fields.get(key), str)), "").strip()
+    is_of_docker = fields.keys() >= {"log", "stream"}
+    if depth == _WRAPPERS_MAX or not (is_of_docker or mentions_slow_search(inner)):
+        return None
+    found = parse_log_line(inner, line, depth + 1)
+    return found or (Skip.OTHER_LAYOUT if mentions_slow_search(inner) else Skip.OTHER_LOG)
+
+
+def mentions_slow_search(text: str) -> bool:
+    return "search_type" in text and "took_millis" in text
+
+
+def _parse_json_line(text: str, line: int, depth: int) -> Query | Skip | None:
+    has_layout = bool(_JSON_LINE.match(text)) or f'"{_ECS_PREFIX}' in text
+    if not text.startswith("{") or not (has_layout or text.startswith(_DOCKER_LINE) or mentions_slow_search(text)):
+        return None
+    record = parse_json(text, line).value
+    if (found := parse_log_record(record, line, depth)) is not None or not has_layout:
+        return found
+    if not isinstance(record, dict):
+        return Skip.TRUNCATED if "slowlog" in text else Skip.OTHER_LOG
+    if not any(key.removeprefix(_ECS_PREFIX) in {"message", "source"} for key in record):
+        return None
+    return Skip.OTHER_LAYOUT if _SEARCH_LOGGER.search(text) else Skip.OTHER_LOG
+
+
+def _parse_fields(fields: Mapping[str, Any], line: int) -> Query | Skip:
+    source, indices = fields.get("source"), fields.get("indices", "")
+    if isinstance(source, dict):  # Elasticsearch 7.1
+        source = json.dumps(source)
+    if not isinstance(source, str):
+        return Skip.OTHER_LAYOUT
     if source.startswith('{\\"'):  # some layouts escape it twice
         source = parse_json(f'"{source}"', line).value or ""
-    return _build_query(f"{message} indices[{fields.get('indices', '')}]", source, line)
+    names = ",".join(map(str, indices)) if isinstance(indices, list) else indices
+    return _build_query(f"{fields.get('message', '')} indices[{names}]", source, line)
 
 
 def _parse_message(text: str, line: int) -> Query | Skip:
@@ -52,8 +97,7 @@ def _parse_message(text: str, line: int) -> Query | Skip:
     if found and "search_type[" in head:
         return _build_query(head, source, line)
     # The pattern `%.10000m` drops the start of a long message.
-    of_search = any(logger in head[:200] for logger in ("i.s.s.", "search.slowlog", "search_type["))
-    return Skip.TRUNCATED if of_search else Skip.OTHER_LOG
+    return Skip.TRUNCATED if _SEARCH_LOGGER.search(head[:500]) or mentions_slow_search(text) else Skip.OTHER_LOG
 
 
 def _build_query(head: str, source: str, line: int) -> Query | Skip:

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from urllib.parse import parse_qsl, unquote
 
 from shardlift.comparing.reading.entries import Skip
+from shardlift.comparing.reading.variables import PLACEHOLDER, has_path_variable
 from shardlift.model.comparison import Origin, Query
 
 _ENDPOINTS = {
@@ -18,8 +19,10 @@ _ENDPOINTS = {
     ("_search", "template"): ("_search", "template"),
     ("_msearch", "template"): ("_search", "template"),
 }
-_HOST = re.compile(
-    r"https?://[^/]*|[^/:]{1,300}:\d{1,5}(?=/)|\{\{ ?\w{0,40}(?:host|url|base|server|endpoint)[^/]{0,80}", re.IGNORECASE
+_HOST = re.compile(rf"[^/?]{{1,100}}://[^/?]*|[^/:]{{1,300}}:\d{{1,5}}(?=/)|(?:{PLACEHOLDER}):(?:{PLACEHOLDER})(?=/)")
+_BASE = re.compile(rf"(?:{PLACEHOLDER})(?=/)")
+_SEARCH_API = re.compile(
+    r"(?<![A-Za-z0-9])_(?:(?:async|asynchronous|knn|rollup|fleet)_)?(?:m?search|count|sql|ppl|eql)(?![\w.])"
 )
 _OTHER_LANGUAGES = frozenset({"_sql", "_ppl", "_eql", "_query"})
 _READS_WITH_BODY = _OTHER_LANGUAGES | {
@@ -27,6 +30,12 @@ _READS_WITH_BODY = _OTHER_LANGUAGES | {
     "_field_caps", "_terms_enum", "_execute", "_search", "_knn_search", "_pit", "_mvt", "_simulate",
 }  # fmt: skip
 _WRITES_WITHOUT_BODY = frozenset({"_refresh", "_flush", "_forcemerge", "_open", "_close", "_cache"})
+_DOCUMENT_WRITES = frozenset({"_doc", "_create", "_update"})
+
+
+def mentions_search(text: str) -> bool:
+    """Return whether the text contains the name of a search API."""
+    return bool(_SEARCH_API.search(text))
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,8 +46,7 @@ class Target:
 
     @classmethod
     def parse(cls, method: str, url: str) -> Target:
-        host = _HOST.match(url)
-        path, _, params = url[host.end() if host else 0 :].partition("?")
+        path, _, params = _remove_host(url).partition("?")
         parts = tuple(unquote(one) for one in path.split("/") if one)
         return cls(method.upper(), parts, dict(parse_qsl(params, keep_blank_values=True)))
 
@@ -47,6 +55,10 @@ class Target:
         if self.method in {"GET", "HEAD", "DELETE"}:
             return "_count" in self.path or not _READS_WITH_BODY.isdisjoint(self.path)
         return _WRITES_WITHOUT_BODY.isdisjoint(self.path)
+
+    @property
+    def writes_document(self) -> bool:
+        return self.method in {"PUT", "POST"} and not _DOCUMENT_WRITES.isdisjoint(self.path)
 
     def to_query(self, line: int) -> Query | Skip:
         """Return the query without its body."""
@@ -57,6 +69,27 @@ class Target:
         tail = self.path[-2:] if self.path[-2:] in _ENDPOINTS else self.path[-1:]
         index, *types = self.path[: -len(tail)] or ("",)
         if tail not in _ENDPOINTS or types[1:]:
-            return Skip.NOT_A_SEARCH if _OTHER_LANGUAGES.isdisjoint(self.path) else Skip.OTHER_LANGUAGE
+            return self._explain_skip(ends_in_search=tail in _ENDPOINTS)
         indices = tuple(filter(None, index.split(",")))
         return Query(Origin.FILE, indices, {}, (*types, *_ENDPOINTS[tail]), self.params, line=line)
+
+    def _explain_skip(self, *, ends_in_search: bool) -> Skip:
+        last = self.path[-1] if self.path else ""
+        if not _OTHER_LANGUAGES.isdisjoint(self.path):
+            return Skip.OTHER_LANGUAGE
+        if ends_in_search:  # plugins have searches for their own objects, such as monitors
+            return Skip.NOT_A_SEARCH if self.path[0].startswith("_") else Skip.OTHER_PATH
+        if has_path_variable(last) and not any(one.startswith("_") and one != "_all" for one in self.path[:-1]):
+            return Skip.VARIABLE
+        proxied = self.params.get("path", "")  # by the console of Kibana or Dashboards
+        return Skip.OTHER_PATH if mentions_search(last) or mentions_search(proxied) else Skip.NOT_A_SEARCH
+
+
+def _remove_host(url: str) -> str:
+    """Return the path and the parameters. A leading variable stays if it may contain the index."""
+    if host := _HOST.match(url):
+        return url[host.end() :]
+    if not (base := _BASE.match(url)) or "index" in base[0].lower():
+        return url
+    rest = url[base.end() :]
+    return url if rest.startswith("/_") and not rest.startswith(("/_all", "/_ingest/", "/_plugins/")) else rest

@@ -1,0 +1,36 @@
+"""Finds the variables that a query file leaves unresolved. The user's client would not send them literally."""
+
+from __future__ import annotations
+
+import re
+from typing import Any
+
+from shardlift.model.comparison import Query
+
+VALUE_MAX = 200
+"""A longer value stays unresolved, so that a small file cannot expand into a huge one."""
+PLACEHOLDER = r"\{\{[^{}\n]{1,200}\}\}|\$\{[\w.-]{1,80}\}"
+"""Those of `.http` files and Jinja, and those of the Kibana console and the shell."""
+
+_PLACEHOLDER = re.compile(PLACEHOLDER)
+_IN_PATH = re.compile(r"\{\{|\$[\w{(]")
+
+
+def has_path_variable(text: str) -> bool:
+    return bool(_IN_PATH.search(text))
+
+
+def has_variable(query: Query) -> bool:
+    """Return whether the URL or the body has a variable, apart from the Mustache that the engine renders."""
+    if any(map(has_path_variable, (*query.indices, *query.endpoint))):
+        return True
+    rendered = {"template": {"source", "inline"}, "_simulate": {"pipeline"}}.get(query.endpoint[-1], set())
+    return _has_placeholder([query.params, {key: one for key, one in query.body.items() if key not in rendered}])
+
+
+def _has_placeholder(value: Any) -> bool:
+    if isinstance(value, dict):  # the `collate` query of a phrase suggester is a template
+        return any(_has_placeholder(key) or _has_placeholder(one) for key, one in value.items() if key != "collate")
+    if isinstance(value, list):
+        return any(map(_has_placeholder, value))
+    return isinstance(value, str) and bool(_PLACEHOLDER.search(value))
