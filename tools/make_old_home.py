@@ -125,6 +125,7 @@ def make(release: Release) -> None:
     copies = release.copies(release.create("half-built-hop", _OS_1, large))
     release.kill(f"upgrade half-built-hop --to {_OS_3} --reindex --yes --watch", copies)
     make_recoveries(release)
+    make_snapshots(release)
     cluster = RestCluster([Member(f"data-{at}") for at in range(3)])
     with serving(cluster) as url:
         cluster.http_address = url.removeprefix("http://")
@@ -143,6 +144,15 @@ def make_recoveries(release: Release) -> None:
     release.create("waiting-canary", _OS_2)
     release.ask(f"upgrade waiting-canary --to {_OS_3} --canary")
     release.kill("task watch waiting-canary", lambda: release.awaits_approval("waiting-canary"))
+
+
+def make_snapshots(release: Release) -> None:
+    """Leave snapshots with saved cluster objects, in a repository that a rollback has made unsafe."""
+    release.create("unsafe-repository", _OS_2)
+    release.ask("snapshot create unsafe-repository --name older")
+    release.ask(f"upgrade unsafe-repository --to {_OS_3} --downtime --watch")
+    release.ask("snapshot create unsafe-repository --name newer")
+    release.ask("task rollback unsafe-repository --yes --watch")
 
 
 def main(commit: str) -> None:

@@ -27,6 +27,7 @@ from shardlift.model import (
     UpgradePathStatus,
     WaitKind,
 )
+from shardlift.model.values.renaming import Renaming
 from shardlift.server.backends import open_home_service
 from shardlift.service.home.profile import read_credentials
 from shardlift.service.service import Service
@@ -37,8 +38,9 @@ STRATEGIES = ("auto", "in-place", "drain", "surge")
 OS_2, OS_3 = "opensearch:2.19.4", "opensearch:3.4.0"
 RUNNING, SUCCESS, FAILED = TaskStatus.RUNNING, TaskStatus.SUCCESS, TaskStatus.FAILED
 DOCUMENTS = 3 * (2**30 // 3 // 1024)  # of a half-built index: 1 GiB in three shards
-SCHEMAS = {"3e474f9c": "0017", "1f3a1b29": "0022"}
+SCHEMAS = {"3e474f9c": "0017", "1f3a1b29": "0022", "46806acb": "0023"}
 WITH_PATHS = pytest.mark.parametrize("commit", SCHEMAS)
+WITH_RECOVERIES = pytest.mark.parametrize("commit", ["1f3a1b29", "46806acb"])
 RECOVERIES = {"rollback-data": [SUCCESS], "failed-rollback": [SUCCESS, FAILED], "waiting-canary": [RUNNING]}
 
 
@@ -151,6 +153,7 @@ async def test_all_clusters_tasks_and_paths_are_there(commit: str, fast_home: Pa
         "half-built-hop": ([SUCCESS], (2, WaitKind.OTHER if commit == "3e474f9c" else None, True, False)),
         "spare-hosts": ([], None),
         **{name: (tasks, None) for name, tasks in RECOVERIES.items() if commit != "3e474f9c"},
+        **({"unsafe-repository": ([SUCCESS, SUCCESS], None)} if commit == "46806acb" else {}),
     }
 
 
@@ -238,32 +241,53 @@ async def _assert_recovered(service: Service, name: str, tasks: list[TaskStatus]
     assert {*settings.persistent, *settings.transient}.isdisjoint({ALLOCATION_ENABLE, EXCLUDE_NAME})
 
 
-async def test_rollback_data_can_be_restored(fast_home: Path) -> None:
-    async with opened("1f3a1b29", fast_home) as service, continued(service, "rollback-data"):
+@WITH_RECOVERIES
+async def test_rollback_data_can_be_restored(commit: str, fast_home: Path) -> None:
+    async with opened(commit, fast_home) as service, continued(service, "rollback-data"):
         await service.way_back.rollback(await _get_latest_task(service, "rollback-data"))
         await _assert_recovered(service, "rollback-data", [SUCCESS, SUCCESS])
 
 
-async def test_rollback_data_can_be_finalized(fast_home: Path) -> None:
-    async with opened("1f3a1b29", fast_home) as service:
+@WITH_RECOVERIES
+async def test_rollback_data_can_be_finalized(commit: str, fast_home: Path) -> None:
+    async with opened(commit, fast_home) as service:
         assert (await service.cluster("rollback-data")).kept is not None
         await service.way_back.finalize(await _get_latest_task(service, "rollback-data"))
         assert (await service.cluster("rollback-data")).kept is None
 
 
-async def test_a_failed_rollback_succeeds_after_a_retry(fast_home: Path) -> None:
-    async with opened("1f3a1b29", fast_home) as service, continued(service, "failed-rollback"):
+@WITH_RECOVERIES
+async def test_a_failed_rollback_succeeds_after_a_retry(commit: str, fast_home: Path) -> None:
+    async with opened(commit, fast_home) as service, continued(service, "failed-rollback"):
         await service.retry((await _get_latest_task(service, "failed-rollback")).id)
         await _assert_recovered(service, "failed-rollback", [SUCCESS, SUCCESS])
 
 
-async def test_a_waiting_canary_can_be_approved(fast_home: Path) -> None:
-    async with opened("1f3a1b29", fast_home) as service, continued(service, "waiting-canary"):
+@WITH_RECOVERIES
+async def test_a_waiting_canary_can_be_approved(commit: str, fast_home: Path) -> None:
+    async with opened(commit, fast_home) as service, continued(service, "waiting-canary"):
         await service.approve((await _get_latest_task(service, "waiting-canary")).id)
         await _finished(service, "waiting-canary")
 
 
-async def test_a_waiting_canary_can_be_rejected(fast_home: Path) -> None:
-    async with opened("1f3a1b29", fast_home) as service, continued(service, "waiting-canary"):
+@WITH_RECOVERIES
+async def test_a_waiting_canary_can_be_rejected(commit: str, fast_home: Path) -> None:
+    async with opened(commit, fast_home) as service, continued(service, "waiting-canary"):
         await service.reject((await _get_latest_task(service, "waiting-canary")).id)
         await _assert_recovered(service, "waiting-canary", [FAILED, SUCCESS])
+
+
+async def test_a_repository_stays_unsafe_after_a_rollback_until_it_is_rotated(fast_home: Path) -> None:
+    async with opened("46806acb", fast_home) as service:
+        cluster = await service.cluster("unsafe-repository")
+        await service.snapshots.create(cluster, "latest")
+        listed = await service.snapshots.list(cluster)
+        assert {one.seen.name: one.seen.unsafe for one in listed} == {"older": False, "newer": True, "latest": True}
+        assert len(await service.snapshots.rotate(cluster)) == 1
+
+
+async def test_the_objects_saved_with_a_snapshot_can_be_decrypted(fast_home: Path) -> None:
+    async with opened("46806acb", fast_home) as service:
+        cluster = await service.cluster("unsafe-repository")
+        begun = await service.restores.begin(cluster, "older", renaming=Renaming.of_template("restored-*"))
+        assert (len(begun.plan.indices), begun.report.warnings) == (1, ())
