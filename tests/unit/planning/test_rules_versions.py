@@ -1,69 +1,109 @@
-"""What the check reports and promises if the installed version is not the running one."""
+"""The allowed hops between versions, and the indices that each version can open."""
 
 from __future__ import annotations
 
-from dataclasses import replace
-
 import pytest
 
-from shardlift.model import Finding, Installed, PlannedHop, Severity, TaskKind, Version
-from shardlift.planning.paths.later_hops import foreseen
-from shardlift.planning.plan.dry_run import plan_and_forecast
-from shardlift.planning.rules.lists import check_plan
-from shardlift.planning.way_back import WayBack, first_way_back
-from tests.support.clusters.observations import CLUSTER, HOST, NAMES, NEW, OLD, rule_input
+from shardlift.model import EngineKind, Version
+from shardlift.planning.paths.versions import cannot_open, hop_allowed, oldest_index
+from shardlift.simulator.build import sim_image
+from tests.support.clusters.observations import index
 
-REPLACED = replace(HOST, installed=Installed("deb", "opensearch", str(NEW.version), "installed"))
-
-
-def check_restart(installed: Installed, kind: TaskKind = TaskKind.REBOOTING, **more: object) -> list[Finding]:
-    hosts = {NAMES[0]: replace(HOST, installed=installed)}
-    asked = rule_input(hosts=hosts, kind=kind, chosen=frozenset(NAMES), image=OLD, **more)
-    return [finding for finding in check_plan(asked) if finding.rule == "node_can_start"]
-
-
-@pytest.mark.parametrize("kind", [TaskKind.REBOOTING, TaskKind.REPLACING, TaskKind.AZ_MIGRATION])
-def test_a_task_that_would_start_a_newer_version_is_blocked_and_offers_the_upgrade(kind: TaskKind) -> None:
-    (finding,) = check_restart(REPLACED.installed, kind)
-    assert finding.severity is Severity.BLOCK
-    assert all(str(image.version) in finding.evidence for image in (OLD, NEW))
-    assert finding.commands == (f"shardlift upgrade {CLUSTER.name} --to {NEW.reference}",)
-
-
-def test_an_older_installed_version_offers_no_upgrade() -> None:
-    (finding,) = check_restart(Installed("rpm", "opensearch", "2.19.1", "installed"))
-    assert (finding.severity, finding.commands) == (Severity.BLOCK, ())
+ES, OS = EngineKind.ELASTICSEARCH, EngineKind.OPENSEARCH
 
 
 @pytest.mark.parametrize(
-    ("engine_version", "severities"),
-    [(str(OLD.version), []), (str(NEW.version), [Severity.BLOCK]), ("", [Severity.WARN])],
-    ids=["same", "other", "old agent"],
-)
-def test_a_package_with_its_own_version_numbers(engine_version: str, severities: list[Severity]) -> None:
-    found = check_restart(Installed("deb", "wazuh-indexer", "4.14.0-1", "installed", engine_version))
-    assert [finding.severity for finding in found] == severities
-
-
-@pytest.mark.parametrize(
-    ("change", "way_back"),
+    ("source", "target", "allowed"),
     [
-        ({}, WayBack.REJECT),
-        ({"offered": (str(NEW.version),)}, WayBack.NO_OLD_PACKAGE),
-        ({"cannot_restore": ("the plugin has been replaced", "reinstall it")}, WayBack.NO_OLD_PACKAGE),
+        ((ES, "6.8.23"), (ES, "7.10.2"), True),
+        ((ES, "6.7.0"), (ES, "7.10.2"), False),
+        ((ES, "6.8.23"), (ES, "7.0.1"), False),
+        ((ES, "7.0.0"), (ES, "7.0.1"), True),
+        ((ES, "7.0.1"), (OS, "1.3.20"), False),
+        ((ES, "7.17.28"), (ES, "8.19.0"), True),
+        ((ES, "7.10.2"), (ES, "8.19.0"), False),
+        ((ES, "8.17.0"), (ES, "9.0.0"), False),
+        ((ES, "8.19.0"), (ES, "9.0.0"), False),
+        ((ES, "8.19.5"), (ES, "9.0.8"), True),  # of one day
+        ((ES, "8.18.0"), (ES, "9.0.0"), True),  # the same, though built two days later
+        ((ES, "9.1.10"), (ES, "9.2.0"), False),
+        ((ES, "8.18.8"), (ES, "8.19.0"), False),
+        ((ES, "8.19.18"), (ES, "9.2.8"), False),  # later than 8.19.14, whose day is known
+        ((ES, "8.19.21"), (ES, "9.5.3"), True),
+        ((ES, "8.19.99"), (ES, "9.9.0"), True),  # newer than all that Shardlift knows
+        ((ES, "9.0.0"), (ES, "9.0.0"), True),
+        ((ES, "8.18.0"), (ES, "9.1.10"), False),
+        ((ES, "8.19.0"), (ES, "9.1.10"), True),
+        ((ES, "8.19.10"), (ES, "9.2.4"), True),
+        ((ES, "8.19.21"), (ES, "9.2.8"), False),
+        ((ES, "9.0.0"), (ES, "9.2.4"), True),
+        ((ES, "7.17.29"), (ES, "9.2.4"), False),
+        ((ES, "9.2.4"), (ES, "10.0.0"), False),
+        ((ES, "7.10.2"), (OS, "1.3.20"), True),
+        ((ES, "7.17.28"), (OS, "1.3.20"), False),
+        ((OS, "1.3.20"), (OS, "2.19.4"), True),
+        ((OS, "2.19.4"), (OS, "3.4.0"), True),
+        ((OS, "2.18.0"), (OS, "3.4.0"), False),
+        ((OS, "1.3.20"), (OS, "3.4.0"), False),
+        ((OS, "2.19.4"), (OS, "1.3.20"), False),
+        ((OS, "2.19.4"), (OS, "2.19.5"), True),
+        ((OS, "3.4.0"), (OS, "3.3.2"), False),
+        ((OS, "2.19.4"), (ES, "8.19.0"), False),
+        ((OS, "3.4.0"), (OS, "9.0.0"), False),
     ],
 )
-def test_a_rejection_is_promised_only_if_the_running_version_can_be_restored(
-    change: dict[str, object], way_back: WayBack
+def test_hops(source: tuple[EngineKind, str], target: tuple[EngineKind, str], allowed: bool) -> None:
+    reason = hop_allowed(source[0], Version.parse(source[1]), target[0], Version.parse(target[1]))
+    assert (reason is None) is allowed
+    assert allowed or reason
+
+
+@pytest.mark.parametrize(
+    ("created", "target", "opens"),
+    [
+        ((ES, "6.8.23"), (OS, "1.3.20"), True),
+        ((ES, "6.8.23"), (OS, "2.19.4"), False),
+        ((ES, "7.10.2"), (OS, "2.19.4"), True),
+        ((ES, "7.10.2"), (OS, "3.4.0"), False),
+        ((OS, "1.3.20"), (OS, "3.4.0"), False),
+        ((OS, "2.4.0"), (OS, "3.4.0"), True),
+        ((ES, "5.6.0"), (ES, "7.10.2"), False),
+    ],
+)
+def test_index_ages(created: tuple[EngineKind, str], target: tuple[EngineKind, str], opens: bool) -> None:
+    reason = oldest_index(target[0], created[0], Version.parse(created[1]), Version.parse(target[1]))
+    assert (reason is None) is opens
+
+
+@pytest.mark.parametrize(
+    ("created", "target", "settings", "opens"),
+    [
+        ("7.17.28", "9.2.4", {}, False),
+        ("7.17.28", "9.2.4", {"index.blocks.write": "true"}, False),  # a block of 7.x: nobody has checked the shards
+        ("7.17.28", "9.2.4", {"index.verified_read_only": "true"}, False),  # somebody has removed the block
+        ("7.17.28", "9.2.4", {"index.blocks.write": "true", "index.verified_read_only": "true"}, True),
+        ("7.17.28", "9.2.4", {"index.blocks.read_only": "true", "index.verified_read_only": "true"}, True),
+        ("7.17.28", "9.2.4", {"index.blocks.write": "true", "index.store.type": "snapshot"}, True),
+        ("7.17.28", "9.2.4", {"index.verified_before_close": "true"}, False),  # it is open again
+        ("7.17.28", "8.19.0", {}, True),
+        ("6.8.23", "9.2.4", {"index.blocks.write": "true", "index.verified_read_only": "true"}, False),
+    ],
+)
+def test_elasticsearch_9_opens_indices_of_7_if_nobody_can_write_to_them(
+    created: str, target: str, settings: dict[str, str], opens: bool
 ) -> None:
-    hosts = {name: replace(REPLACED, home=f"/opt/{name}", **change) for name in NAMES}  # type: ignore[arg-type]
-    asked = rule_input(hosts=hosts, canary=True)
-    plan, forecast, findings = plan_and_forecast(asked)
-    assert first_way_back(asked, findings, forecast) is way_back
-    assert plan.canary.lacks_old_version == (way_back is WayBack.NO_OLD_PACKAGE)
+    old = index(created_by=ES, created_on=Version.parse(created), settings=settings)
+    assert (cannot_open(sim_image(target, ES), old) is None) is opens
 
 
-def test_a_later_hop_starts_with_the_version_that_the_one_before_has_installed() -> None:
-    hop = PlannedHop(NEW.engine, NEW.version, replace(NEW, version=Version(3, 8, 0), id="later"))
-    later = foreseen(rule_input(hosts={NAMES[0]: HOST}), (hop,), NEW)
-    assert "node_can_start" not in {finding.rule for finding in check_plan(later)}
+@pytest.mark.parametrize("key", ["index.frozen", "index.xpack.ccr.following_index"])
+def test_elasticsearch_9_opens_no_frozen_index_and_no_follower_of_7(key: str) -> None:
+    settings = {"index.blocks.write": "true", "index.verified_read_only": "true", key: "true"}
+    old = index(created_by=ES, created_on=Version(7, 17, 28), settings=settings)
+    assert cannot_open(sim_image("9.2.4", ES), old)
+
+
+def test_elasticsearch_9_opens_closed_indices_of_7() -> None:
+    settings = {"index.verified_before_close": "true"}
+    old = index(created_by=ES, created_on=Version(7, 17, 28), settings=settings, closed=True)
+    assert cannot_open(sim_image("9.2.4", ES), old) is None
