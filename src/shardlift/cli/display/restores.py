@@ -13,6 +13,7 @@ from shardlift.cli.display.output import stdout
 from shardlift.cli.display.screen import Screen, bar, can_redraw, log, row, spinner
 from shardlift.errors import NotFoundError
 from shardlift.model.restore import NO_INDICES, IndexRestore
+from shardlift.planning.restoring.selection import SYSTEM
 from shardlift.summary.of_restore import RestoreWords, object_names, of_restore, restore_notes
 from shardlift.text.printed import command, named
 from shardlift.text.readable import counted, duration, size, some
@@ -66,8 +67,7 @@ def print_outcome(begun: Document, words: RestoreWords | None) -> None:
     sheet.headline(*_headline(begun, words)).fields(_facts(begun), indent=2)
     if words is None:
         sheet.text("Check the progress:").command(command("shardlift snapshot list {}", cluster))
-    elif words.advice and begun.get("replaced") and begun["safety_snapshot"]:
-        undo = command("shardlift snapshot restore {} {} --replace", cluster, begun["safety_snapshot"])
+    elif words.advice and (undo := _build_undo_command(begun)):
         sheet.text(f"{words.cause} Restore a different snapshot, or return to the previous data:").command(undo)
     elif words.advice:
         sheet.text(words.advice).command(command("shardlift status {}", cluster))
@@ -79,6 +79,19 @@ def print_outcome(begun: Document, words: RestoreWords | None) -> None:
         everything = ("shardlift snapshot restore {} {} --indices {}", cluster, begun["snapshot"], NO_INDICES)
         sheet.text("To restore them too:").command(command(*everything))
     sheet.print()
+
+
+def _build_undo_command(begun: Document) -> str:
+    """Return the command that restores the safety snapshot, or an empty string if that has none of the indices."""
+    unsaved = begun.get("unsaved", ())
+    saved = [index for index in begun.get("replaced", ()) if index not in unsaved]
+    if not (saved and begun["safety_snapshot"]):
+        return ""
+    undo = command("shardlift snapshot restore {} {} --replace", begun["cluster"], begun["safety_snapshot"])
+    # Without --indices, a restore skips system indices, and is refused if the snapshot has an incomplete index.
+    if unsaved or any(index.startswith(SYSTEM) for index in saved):
+        return f"{undo} {command('--indices {}', ','.join(saved))}"
+    return undo
 
 
 def _headline(begun: Document, words: RestoreWords | None) -> tuple[str, str]:
@@ -115,8 +128,7 @@ def _facts(begun: Document) -> dict[str, object]:
         "Aliases": _describe_aliases(begun) if indices else "",
         "Created": object_names(begun.get("created", ())),
         "Replaced": some(replaced),
-        "Safety snapshot": begun.get("safety_snapshot")
-        or ("none, because there was no data to save" if replaced else ""),
+        "Safety snapshot": begun.get("safety_snapshot") or ("none" if replaced else ""),
         "Skipped": f"{some([*map(named, left_out)])} (system indices)" if left_out else "",
     }
 

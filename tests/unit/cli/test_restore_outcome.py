@@ -1,0 +1,30 @@
+"""After a failed restore, the printed command restores exactly what the safety snapshot has saved."""
+
+from __future__ import annotations
+
+import pytest
+
+from shardlift.cli.display.restores import print_outcome
+from shardlift.model.restore import IndexRestore
+from shardlift.summary.of_restore import of_restore
+
+_UNDO = "shardlift snapshot restore shop safety --replace"
+
+
+@pytest.mark.parametrize(
+    ("replaced", "unsaved", "commands"),
+    [
+        (["a", "b"], [], [_UNDO]),
+        (["a", "b"], ["b"], [f"{_UNDO} --indices a"]),
+        ([".kibana_1", "a"], [], [f"{_UNDO} --indices .kibana_1,a"]),
+        (["a"], ["a"], []),
+    ],
+)
+def test_the_undo_command_selects_the_saved_indices(
+    replaced: list[str], unsaved: list[str], commands: list[str], capsys: pytest.CaptureFixture[str]
+) -> None:
+    begun = {"cluster": "shop", "snapshot": "nightly", "total_bytes": None, "left_out": [], "aliases": False}
+    begun |= {"indices": {name: name for name in replaced}, "replaced": replaced, "unsaved": unsaved}
+    failed = [IndexRestore(name, "nightly", shards=1, left=1, failed=1) for name in replaced]
+    print_outcome(begun | {"safety_snapshot": "safety"}, of_restore("nightly", "shop", failed))
+    assert [line.strip() for line in capsys.readouterr().out.splitlines() if "--replace" in line] == commands
