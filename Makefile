@@ -101,7 +101,7 @@ test-alerts: $(STAMP) ## each alert fires in its own state of a simulated upgrad
 	@$(PYTEST) tests/long/alerts -n auto $(ARGS)
 
 test-engines: $(STAMP) ## real nodes under faults: snapshots, remedies, pauses, rebuilt indices
-	@$(PROGRAMS) git
+	@$(PROGRAMS) git slapd
 	@$(PYTEST) tests/long/engines -n 0 $(ARGS)
 
 test-moves: $(STAMP) ## zones, replacement, masters, batches and HAProxy on up to six real nodes (ARGS="-k haproxy")
