@@ -19,7 +19,7 @@ from cryptography.hazmat.primitives.serialization import (
 )
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from shardlift.system.tls import TlsFiles, default_context
+from shardlift.system.tls import TlsFiles
 
 NOW = datetime.now(UTC)
 _USES = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH])
@@ -75,8 +75,8 @@ class Authority:
 
 def trusting(authority: Path) -> ssl.SSLContext:
     """Return the context of a client that accepts certificates of this authority, with every version of Python."""
-    context = default_context()
-    context.load_verify_locations(authority)
+    context = ssl.create_default_context(cafile=authority)  # without the system's CAs, which are slow to load
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     return context
 
 

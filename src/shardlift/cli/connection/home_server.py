@@ -23,7 +23,7 @@ def own_server(folder: Path) -> Server | None:
         return None
     if start_mark(pid) != mark:  # after a `kill -9` of the server, another process can get its pid
         return None
-    tls = ssl.create_default_context()
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # a default context would load the system's CAs for each request
     # The process with this pid listens at this address of our own machine, so its certificate need not prove that.
     tls.check_hostname, tls.verify_mode = False, ssl.CERT_NONE
     return Server(address, {"X-Auth-Token": token, "X-Shardlift-User": user_name()}, tls, own=True)
