@@ -11,6 +11,7 @@ import structlog
 
 from shardlift.config.reading import content_of, text_of
 from shardlift.errors import UsageError
+from shardlift.system.deadlines import active_timeout
 
 if TYPE_CHECKING:  # an extra, which most homes do not need
     from apprise import Apprise
@@ -84,7 +85,7 @@ async def send(receivers: tuple[Apprise, ...], content: Mapping[str, Any]) -> No
         asyncio.to_thread(one.notify, content["text"], title=title, notify_type=kind, body_format="text")
         for one in receivers
     ]
-    async with asyncio.timeout(_TIMEOUT_S):
+    async with active_timeout(_TIMEOUT_S):
         accepted = await asyncio.gather(*calls)
     refused = [str(one[0].service_name) for one, done in zip(receivers, accepted, strict=True) if not done]
     if len(refused) == len(receivers):

@@ -102,11 +102,11 @@ class Emulator:
         """Wait until the task has ended, and return it as the native API shows it. Raises ShardliftError."""
         path = f"/api/v1/tasks/{urllib.parse.quote(task_id)}"
         end_s = time.monotonic() + timeout_s
-        task = self.call("GET", path)
+        task, left_s = self.call("GET", path), None
         while task["status"] == "RUNNING":
-            left_s = int(end_s - time.monotonic())
-            if left_s <= 0:
+            if left_s == 0:  # the last request began after the deadline
                 raise ShardliftError(f"task {task_id} is still running after {timeout_s:.0f} s: {task['blocked_by']}")
+            left_s = max(int(end_s - time.monotonic()), 0)
             task = self.call("GET", f"{path}?after_revision={task['revision']}&wait_s={min(left_s, 30)}")
         return task
 

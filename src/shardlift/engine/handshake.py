@@ -12,6 +12,7 @@ from urllib.parse import urlsplit
 from cryptography import x509
 
 from shardlift.engine.relay import Relay
+from shardlift.system.deadlines import active_timeout
 
 _AT_ONCE = 20
 _ONE_S, _ALL_S = 3.0, 10.0
@@ -30,12 +31,12 @@ async def served_until(
     async def work() -> None:
         for url in left:
             with suppress(OSError, ValueError):
-                async with asyncio.timeout(_ONE_S):
+                async with active_timeout(_ONE_S):
                     found[url] = x509.load_der_x509_certificate(await _served(url, tls, relay)).not_valid_after_utc
 
     if tls is not None:
         with suppress(TimeoutError):
-            async with asyncio.timeout(_ALL_S):
+            async with active_timeout(_ALL_S):
                 await asyncio.gather(*(work() for _ in range(_AT_ONCE)))
     return found
 

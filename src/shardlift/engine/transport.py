@@ -33,6 +33,7 @@ from shardlift.engine.identity import Identity
 from shardlift.engine.node_names import NodeNames
 from shardlift.engine.relay import RELAY_SETUP_S, Relay, RelayConnector
 from shardlift.errors import EngineError, may_pass
+from shardlift.system.deadlines import Stopwatch, active_timeout
 from shardlift.text.printed import printable
 from shardlift.text.remedy import advise
 
@@ -91,7 +92,8 @@ class Transport:
         if call.wait_s:
             # Find a living node by a short call, so that we do not wait for a dead host as long as for a long poll.
             await self.ask(ALIVE)
-        return await _Attempt(self, call).run()
+        with Stopwatch() as stopwatch:
+            return await _Attempt(self, call, stopwatch).run()
 
     async def ask_node(self, name: str, call: Call, *, timeout_s: float) -> Json:
         """Return the answer of this node. Tries once and raises EngineError if it fails."""
@@ -111,7 +113,7 @@ class Transport:
             params["master_timeout"] = _millis(max(0.1, (timeout_s - (wait_s or 0)) * _MASTER_SHARE))
         url = URL(f"{self._urls[name]}{call.path}?{urlencode(params)}", encoded=True)
         try:
-            async with asyncio.timeout(timeout_s + (RELAY_SETUP_S if self._relay else 0)):
+            async with active_timeout(timeout_s + (RELAY_SETUP_S if self._relay else 0)):
                 status, target, text = await self._exchange(call, url)
         except (aiohttp.ClientError, OSError, UnicodeError) as error:
             raise CallError(f"{name} {_no_answer(error, timeout_s)}", cause=error) from None
@@ -182,11 +184,11 @@ class Transport:
 class _Attempt:
     """One call that tries the nodes in turn, with the answer of each."""
 
-    def __init__(self, transport: Transport, call: Call) -> None:
+    def __init__(self, transport: Transport, call: Call, stopwatch: Stopwatch) -> None:
         self._transport = transport
         self._call = call
-        now = asyncio.get_running_loop().time()
-        self._wait_until = now + (call.wait_s or 0)
+        self._stopwatch = stopwatch
+        self._wait_until = call.wait_s or 0.0
         self._until = self._wait_until + call.patience_s + transport.timeout_s
         self._answers: dict[str, str] = {}
         self._status: int | None = None
@@ -214,7 +216,7 @@ class _Attempt:
 
     async def _send(self, name: str, share_s: float) -> Json:
         await self._transport.identity.require(name, min(share_s, self._transport.timeout_s))
-        now = asyncio.get_running_loop().time()
+        now = self._stopwatch.elapsed_s()
         wait_s = None if self._call.wait_s is None else max(0.0, self._wait_until - now)
         return await self._transport.send(name, self._call, timeout_s=share_s, wait_s=wait_s)
 
@@ -225,7 +227,7 @@ class _Attempt:
         """
         order = self._transport.order()
         for at, name in enumerate(order):
-            now = asyncio.get_running_loop().time()
+            now = self._stopwatch.elapsed_s()
             held = max(0.0, self._wait_until - now) + self._call.patience_s
             spare = max(0.1, self._left() - held)
             yield name, held + (spare if at == len(order) - 1 else spare / 2)
@@ -248,7 +250,7 @@ class _Attempt:
         self._status = status if status is not None else self._status
 
     def _left(self) -> float:
-        return self._until - asyncio.get_running_loop().time()
+        return self._until - self._stopwatch.elapsed_s()
 
     def _what(self) -> str:
         return f"{self._call.method} {self._call.path}"

@@ -27,6 +27,7 @@ from shardlift.model import (
 from shardlift.planning.rules.rule_input import RuleInput
 from shardlift.store.journal import Control, Journal
 from shardlift.system.clock import Clock
+from shardlift.system.deadlines import Deadline
 from shardlift.text.remedy import get_commands
 
 _PAUSE_FIRST_S = 0.1
@@ -127,6 +128,10 @@ async def _keep_rate(_moving: bool) -> None:
     return None
 
 
+async def _skip_recheck() -> bool:
+    return False
+
+
 @dataclass(frozen=True, slots=True)
 class StepContext:
     """One node of one task, as its sub-steps see it.
@@ -138,6 +143,7 @@ class StepContext:
     that this task has upgraded, by batch. `restarts`: the task only restarts nodes. While copies move, call
     `adjust_rate` in each round, and say whether some do. `relocate`: record the new address of the node.
     `rejects`: the id of the upgrade whose canary this task takes back, if it is a rejection.
+    `recheck_stop`: call it right before a stop. It repeats outdated safety checks, and returns whether it did.
     """
 
     task_id: str
@@ -165,6 +171,7 @@ class StepContext:
     restarts: bool = False
     rejects: str | None = None
     adjust_rate: Callable[[bool], Awaitable[None]] = _keep_rate
+    recheck_stop: Callable[[], Awaitable[bool]] = _skip_recheck
 
     @property
     def driver(self) -> Driver:
@@ -225,19 +232,21 @@ class StepContext:
         if (await self.control()).aborting:
             raise AbortedError(f"an operator aborted the task {when}")
 
-    async def rounds(self, timeout_s: float, *, pause_last_s: float = _PAUSE_LAST_S) -> AsyncIterator[float]:
+    async def rounds(self, timeout_s: float | Deadline, *, pause_last_s: float = _PAUSE_LAST_S) -> AsyncIterator[float]:
         """Yield the seconds left until `timeout_s` have passed, with growing pauses of up to `pause_last_s`.
 
         Use it where nothing reports the event that you wait for. The body of the loop leaves it when it has its answer.
+        The last round begins after the deadline, and yields 0. It must make a new observation.
         """
-        start_s, pause_s = self.clock.elapsed_s(), _PAUSE_FIRST_S
-        left_s = timeout_s
-        while left_s > 0:
+        deadline = timeout_s if isinstance(timeout_s, Deadline) else Deadline(timeout_s, self.clock.elapsed_s)
+        pause_s = _PAUSE_FIRST_S
+        while True:
             self.check_lease()
-            yield left_s
+            yield (left_s := deadline.left_s())
+            if not left_s:
+                return
             await self.clock.sleep(min(pause_s, left_s))
             pause_s = min(pause_s * 1.5, pause_last_s)
-            left_s = round(timeout_s - (self.clock.elapsed_s() - start_s), 6)  # no clock passes a rounding error
 
 
 Step = Callable[[StepContext], Awaitable[Outcome]]

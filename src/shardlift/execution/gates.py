@@ -54,11 +54,12 @@ class NextNode:
             gates = (await self._policy()).gates
             if gates is None or not gates.limits:
                 break
+            waited_s = self.context.clock.elapsed_s() - began_s
             now, pause_s = await self._read()
             findings = _closed(gates, before, now)
             if not findings:
                 break
-            await self._wait_or_stop(node, gates, findings, self.context.clock.elapsed_s() - began_s)
+            await self._wait_or_stop(node, gates, findings, waited_s)
             before = now
         await self._report(None)
 

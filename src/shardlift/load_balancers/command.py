@@ -11,6 +11,8 @@ from functools import partial
 from shardlift.errors import HookError
 from shardlift.load_balancers.protocol import WithoutStatus
 from shardlift.model import Node, TrafficAction, filled, values_of
+from shardlift.system.deadlines import active_timeout
+from shardlift.system.pausing import limit_pause
 from shardlift.system.program import USUAL_UMASK, said, visible_environment
 from shardlift.text.remedy import advise
 
@@ -26,6 +28,10 @@ class CommandHook(WithoutStatus):
         self._timeout_s = timeout_s
 
     async def order(self, node: Node, action: TrafficAction) -> str:
+        with limit_pause(0):  # the program would keep running, so it is killed when the cluster lease is in doubt
+            return await self._run(node, action)
+
+    async def _run(self, node: Node, action: TrafficAction) -> str:
         values = values_of(node, action)
         argv = [filled(part, values) for part in self._argv]
         for part, word in zip(self._argv, argv, strict=True):
@@ -52,7 +58,7 @@ class CommandHook(WithoutStatus):
             ) from None
         tail = bytearray()
         try:
-            async with asyncio.timeout(self._timeout_s):
+            async with active_timeout(self._timeout_s):
                 await _read(process, tail)
                 code: int | None = await process.wait()
         except TimeoutError:

@@ -15,6 +15,7 @@ from dataclasses import dataclass
 
 from shardlift.errors import HookError
 from shardlift.model import Node
+from shardlift.system.deadlines import active_timeout
 from shardlift.text.remedy import advise
 
 _ANSWER_MAX_BYTES = 8 << 20
@@ -77,7 +78,7 @@ class Haproxy:
     async def put_back(self, node: Node, pools: tuple[str, ...] | None) -> str:
         servers: list[Server] = []
         try:
-            async with asyncio.timeout(self._timeout_s):
+            async with active_timeout(self._timeout_s):
                 known = await self._servers()
                 servers = [server for server in self._of(node, known) if pools is None or server.backend in pools]
                 for server in servers:
@@ -164,7 +165,7 @@ class Haproxy:
     @asynccontextmanager
     async def _bounded(self) -> AsyncIterator[None]:
         try:
-            async with asyncio.timeout(self._timeout_s):
+            async with active_timeout(self._timeout_s):
                 yield
         except TimeoutError:
             raise HookError(

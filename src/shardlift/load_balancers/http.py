@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import ssl
 from urllib.parse import quote
 
@@ -12,6 +11,7 @@ from shardlift.errors import HookError
 from shardlift.load_balancers.protocol import WithoutStatus
 from shardlift.model import Node, TrafficAction, TrafficHook, filled, values_of
 from shardlift.model.values.addresses import address
+from shardlift.system.deadlines import active_timeout
 
 
 class HttpHook(WithoutStatus):
@@ -35,11 +35,11 @@ class HttpHook(WithoutStatus):
         failed = f"the traffic hook {hook.target} did not {action} {node.name}"
         place = address(url)
         try:
-            # The library limits each wait, and we limit the whole call. We close the answer without reading it.
+            # The library's timeouts would count a suspension. We close the answer without reading it.
             async with (
-                asyncio.timeout(hook.timeout_s),
+                active_timeout(hook.timeout_s),
                 httpx.AsyncClient(
-                    timeout=hook.timeout_s,
+                    timeout=None,  # noqa: S113  (`active_timeout` limits the whole call)
                     trust_env=False,
                     follow_redirects=False,
                     verify=self._verify,

@@ -110,12 +110,13 @@ class SqliteDatabase(Database):
 async def _begun(connection: AsyncConnection, until_s: float) -> AsyncIterator[None]:
     """Run a transaction. If another program has the lock, wait for it until then, by the time of the event loop."""
     async with AsyncExitStack() as stack:
-        while True:  # ends by the clock
+        while True:  # ends with the first attempt that begins after `until_s`
+            is_last = asyncio.get_running_loop().time() >= until_s
             try:
                 await stack.enter_async_context(connection.begin())
                 break
             except (sqlite3.OperationalError, DatabaseError) as error:
-                if "is locked" not in str(error) or asyncio.get_running_loop().time() >= until_s:
+                if "is locked" not in str(error) or is_last:
                     raise
             await asyncio.sleep(_LOOK_TIMEOUT_S)
         yield

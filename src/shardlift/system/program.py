@@ -24,6 +24,7 @@ _KEPT_BYTES = 2000
 _SHOWN = 300
 _TERM_S = 10.0
 _LOOK_S = 0.2
+_LAST_READ_S = 5.0
 # Other programs read the files of these, for example HAProxy its map files. Only our own files are private.
 USUAL_UMASK = 0o022
 
@@ -72,10 +73,11 @@ async def run_program(
 
 async def _locked(file: BinaryIO, until_s: float) -> bool:
     while True:  # ends by the clock
+        is_last = time.monotonic() >= until_s
         try:
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
-            if time.monotonic() >= until_s:
+            if is_last:
                 return False
             await asyncio.sleep(_LOOK_S)
         else:
@@ -84,9 +86,29 @@ async def _locked(file: BinaryIO, until_s: float) -> bool:
 
 async def _code(process: subprocess.Popen[bytes], until_s: float) -> int | None:
     """Return the exit code, or None if the process still runs at that time."""
-    while (code := process.poll()) is None and time.monotonic() < until_s:  # noqa: ASYNC110  (nothing reports the end)
+    while process.poll() is None and time.monotonic() < until_s:  # noqa: ASYNC110  (nothing reports the end)
         await asyncio.sleep(_LOOK_S)
-    return code
+    return process.poll()
+
+
+def run_command(
+    argv: Sequence[str | Path], *, timeout_s: float, stdin: bytes = b"", new_session: bool = False
+) -> subprocess.CompletedProcess[bytes]:
+    """Run one of Shardlift's own commands, and block until it exits. Raises OSError and TimeoutExpired.
+
+    After a suspension of this process, `subprocess.run` times out even if the command has finished.
+    """
+    pipe = subprocess.PIPE
+    with subprocess.Popen(argv, stdin=pipe, stdout=pipe, stderr=pipe, start_new_session=new_session) as process:  # noqa: S603
+        try:
+            try:
+                stdout, stderr = process.communicate(stdin, timeout_s)
+            except subprocess.TimeoutExpired:
+                stdout, stderr = process.communicate(timeout=min(timeout_s, _LAST_READ_S))
+        except BaseException:
+            process.kill()
+            raise
+    return subprocess.CompletedProcess(argv, process.returncode, stdout, stderr)
 
 
 def visible_environment() -> dict[str, str]:

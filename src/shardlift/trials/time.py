@@ -47,6 +47,10 @@ class VirtualLoop(asyncio.SelectorEventLoop):
     def time(self) -> float:
         return self._jump.now_s
 
+    def suspend(self, seconds: float) -> None:
+        """Let time pass while no task runs, as between SIGSTOP and SIGCONT. All overdue timers then fire late."""
+        self._jump.now_s += seconds
+
 
 class VirtualClock:
     """The clocks of one machine. `jump_s` changes only its wall clock, not the elapsed time."""

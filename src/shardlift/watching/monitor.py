@@ -20,6 +20,7 @@ from shardlift.model import Cluster, ClusterSettings, Health, HealthSeen, NodeSe
 from shardlift.model.disk import free_at_flood_stage, thresholds_enabled
 from shardlift.model.time_series import STEP_S, Served
 from shardlift.system.clock import Clock
+from shardlift.system.deadlines import active_timeout
 
 T = TypeVar("T")
 
@@ -137,7 +138,7 @@ class Monitor:
     async def _read_cluster(self, cluster: Cluster, last: Reading | None) -> Reading:
         at = self._clock.now()
         try:
-            async with asyncio.timeout(_ANSWER_S), self._backend.engine(cluster) as engine:
+            async with active_timeout(_ANSWER_S), self._backend.engine(cluster) as engine:
                 health, nodes = await engine.health(), await engine.nodes_with_load()
                 lost = _lost(await engine.shards()) if health.status is Health.RED and health.state_recovered else {}
                 flooded = await self._flooded(cluster, engine, nodes)

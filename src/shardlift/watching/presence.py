@@ -16,6 +16,7 @@ from shardlift.model import Cluster, ClusterStatus, Node, NodeSeen, SubStep, Tas
 from shardlift.model.downtime import in_downtime
 from shardlift.system.cache import Cache
 from shardlift.system.clock import Clock
+from shardlift.system.deadlines import active_timeout
 
 _FRESH_S = 1.0
 _REST, _REST_MAX_S = 20, 10.0  # for each second of reading, this many pass before the next one
@@ -81,7 +82,7 @@ class Presences:
             return Presence()
         async with engine:
             try:
-                async with asyncio.timeout(_PATIENCE_S):
+                async with active_timeout(_PATIENCE_S):
                     members = await engine.nodes()
             except (EngineError, TimeoutError) as error:
                 problem = error.message if isinstance(error, EngineError) else f"no response within {_PATIENCE_S:.0f} s"
@@ -100,7 +101,7 @@ def _sizes(members: tuple[NodeSeen, ...]) -> dict[str, int]:
 
 async def _disk_bytes(engine: Engine) -> dict[str, int]:
     with suppress(EngineError, TimeoutError):
-        async with asyncio.timeout(_PATIENCE_S):
+        async with active_timeout(_PATIENCE_S):
             return _sizes(await engine.nodes_with_load())
     return {}
 
@@ -114,7 +115,7 @@ async def _answering(engine: Engine, cluster: Cluster) -> frozenset[str]:
             there.add(node.name)
 
     with suppress(TimeoutError):
-        async with asyncio.timeout(_PATIENCE_S):
+        async with active_timeout(_PATIENCE_S):
             await on_each(cluster.nodes, ask)
     return frozenset(there)
 

@@ -49,7 +49,9 @@ class UnreachableClusters:
         since_s = known.since_s if known is not None and known.moved_at == task.moved_at else now_s
         self._silent[task.id] = _Silence(task.moved_at, since_s, now_s)
         lost = len(self._silent) > 1 and self._heard_s <= since_s
-        if now_s - since_s < (_LOST_S if lost else _REBOOT_S if stopped else _OTHERS_TRY_S):
+        # The attempt that has just failed began after the previous failure, and must have begun after the deadline.
+        previous_s = since_s if known is None else max(known.last_s, since_s)
+        if previous_s - since_s < (_LOST_S if lost else _REBOOT_S if stopped else _OTHERS_TRY_S):
             return True
         del self._silent[task.id]  # a retry begins anew
         return False

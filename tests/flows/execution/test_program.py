@@ -70,3 +70,12 @@ def test_a_program_outlives_a_killed_shardlift(tmp_path: Path) -> None:
     assert not done.exists()
     while not done.exists():
         time.sleep(0.05)
+
+
+def test_a_command_that_finished_during_a_suspension_has_not_timed_out() -> None:
+    suspend = "kill -STOP $PPID; (sleep 2; kill -CONT $PPID) >/dev/null 2>&1 & echo finished"
+    code = (
+        "from shardlift.system.program import run_command; "
+        f"print(run_command(['/bin/sh', '-c', 'sleep 0.1; {suspend}'], timeout_s=1.5).stdout.decode())"
+    )
+    assert subprocess.check_output([sys.executable, "-c", code], text=True, timeout=120).strip() == "finished"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import ssl
+import time
 from datetime import timedelta
 from pathlib import Path
 
@@ -296,3 +297,16 @@ async def test_json_that_nests_without_an_end_is_named() -> None:
 def test_a_url_keeps_its_brackets_and_its_path_and_gets_the_port_of_the_engines(given: str, asked: str) -> None:
     """Not every machine has such an address or port to listen on."""
     assert transport._base(given) == asked
+
+
+@pytest.mark.parametrize("first", [OK, RESET], ids=["response", "reset"])
+async def test_a_suspension_of_this_process_is_not_a_timeout(first: Reply) -> None:
+    def respond(_asked: Asked) -> Reply:
+        if len(node.asked) > 1:
+            return OK
+        time.sleep(2)  # blocks the event loop, as SIGSTOP does
+        return first
+
+    async with listening(node := FakeNode(respond)) as endpoints:
+        assert await ask(endpoints, timeout_s=1) == {"ok": True}
+    assert len(node.asked) == (1 if first is OK else 2)

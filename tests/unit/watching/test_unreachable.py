@@ -40,6 +40,15 @@ async def test_the_time_begins_anew_if_another_process_has_continued_meanwhile()
     assert reach.try_later(replace(task, bytes_moved_at=datetime.now(UTC)), stopped=False)
 
 
+async def test_the_task_fails_only_after_an_attempt_that_began_after_the_deadline() -> None:
+    clock, task = VirtualClock(), make_task(CLUSTER, NEW)
+    reach = UnreachableClusters(clock)
+    assert reach.try_later(task, stopped=False)
+    await clock.sleep(300)
+    assert reach.try_later(task, stopped=False), "the process may have been suspended during this attempt"
+    assert not reach.try_later(task, stopped=False)
+
+
 def test_a_server_of_another_site_names_the_right_one(tmp_path: Path) -> None:
     settings = Settings(home=tmp_path, site="rome", database_url="postgresql://db.example.com/shardlift")
     with pytest.raises(DriverError, match="does not manage cluster books") as refused:

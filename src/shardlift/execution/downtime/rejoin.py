@@ -115,10 +115,11 @@ async def _wait_for_state_recovery(ctx: StepContext) -> None:
 
 async def _primaries_started(ctx: StepContext, progress: Mapping[str, object]) -> Health:
     """Wait until the cluster is not red. Raises StepFailedError after `rejoin_timeout_s` in which no copy recovers."""
-    why, moved_s = "the cluster did not respond", ctx.clock.elapsed_s()
+    why, moved_s, observed_s = "the cluster did not respond", ctx.clock.elapsed_s(), -math.inf
     async for _ in ctx.rounds(math.inf, pause_last_s=JOIN_PAUSE_S):
-        if ctx.clock.elapsed_s() - moved_s >= ctx.settings.rejoin_timeout_s:
+        if observed_s - moved_s >= ctx.settings.rejoin_timeout_s:
             break
+        observed_s = ctx.clock.elapsed_s()
         try:
             health = await ctx.engine.health(wait_status=Health.YELLOW, timeout_s=_LONG_POLL_S)
         except EngineError as error:

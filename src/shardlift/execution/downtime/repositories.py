@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 
@@ -14,6 +13,7 @@ from shardlift.model import SnapshotSeen
 from shardlift.model.abandoned_history import affected_since, locate, taken_since
 from shardlift.planning.rules.backups import rotation_remedy
 from shardlift.store.way_back import WayBackJournal
+from shardlift.system.deadlines import active_timeout
 from shardlift.text.printed import named
 from shardlift.text.readable import some
 
@@ -25,7 +25,7 @@ async def record_exposed(ctx: StepContext, journal: WayBackJournal, upgrade_id: 
     since = await journal.upgraded_at(upgrade_id)
     exposed: dict[str, list[str]] | None = None
     with suppress(EngineError, TimeoutError):
-        async with asyncio.timeout(_BEFORE_STOP_S):
+        async with active_timeout(_BEFORE_STOP_S):
             # After an earlier attempt, the old version may be the one that responds.
             if {str(node.version) for node in await ctx.engine.nodes()} == {ctx.plan.from_version}:
                 locations = {name: locate(one) for name, one in (await ctx.engine.repository_definitions()).items()}

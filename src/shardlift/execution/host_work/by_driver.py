@@ -41,7 +41,10 @@ class ByDriver:
         if not ctx.restarts and (ctx.policy.downtime or ctx.image.version.major != ctx.cluster.version.major):
             ctx.check_lease()
             await ctx.driver.stop_dashboards()
-        await ctx.report({"waiting_for": "the engine process to exit", STOPPING: True})
+        progress = {"waiting_for": "the engine process to exit", STOPPING: True}
+        await ctx.report(progress)
+        while await ctx.recheck_stop():
+            await ctx.report(progress)
         ctx.check_lease()
         stopped = await ctx.driver.stop(ctx.node, timeout_s=ctx.settings.stop_timeout_s)
         evidence: dict[str, object] = {"killed": stopped.killed, "took_s": round(stopped.took_s, 3)}
@@ -136,7 +139,7 @@ class ByDriver:
         process = await start_planned_version(ctx, ctx.node)
         await ctx.report({"waiting_for": "the engine to respond over HTTP", "pid": process.pid})
         look_at_s = 0.0
-        async for _ in ctx.rounds(ctx.settings.boot_timeout_s, pause_last_s=BOOT_PAUSE_S):
+        async for left_s in ctx.rounds(ctx.settings.boot_timeout_s, pause_last_s=BOOT_PAUSE_S):
             if await ctx.engine.answers(ctx.node.name):
                 boot_s = ctx.clock.elapsed_s() - begun_s
                 return Outcome(
@@ -144,7 +147,7 @@ class ByDriver:
                     {"pid": process.pid, "started_at_s": process.started_at_s, "boot_s": round(boot_s, 3)},
                 )
             asked_s = ctx.clock.elapsed_s()
-            if asked_s < look_at_s:
+            if left_s and asked_s < look_at_s:
                 continue
             alive = await ctx.hosts.process(ctx.node) is not None
             look_at_s = asked_s + max(_PROCESS_LOOK_S, READING_REST * (ctx.clock.elapsed_s() - asked_s))

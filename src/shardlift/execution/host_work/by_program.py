@@ -103,9 +103,12 @@ async def _run(ctx: StepContext, action: str) -> dict[str, object]:
     if ctx.other_program.get(_HOME, home) != home:
         await _wait_for_other(ctx)
     limit_s = ctx.settings.host_command_timeout_s
-    until = ctx.clock.now() + timedelta(seconds=limit_s + _CLOCKS_S)
     what = f"your script {command[0]} to {action} the node"
-    await ctx.report({"waiting_for": what, _HOME: home, _UNTIL: until.isoformat()})
+    while True:  # after a suspension, the recorded time would end while the program may still run
+        begun_s, until = ctx.clock.elapsed_s(), ctx.clock.now() + timedelta(seconds=limit_s + _CLOCKS_S)
+        await ctx.report({"waiting_for": what, _HOME: home, _UNTIL: until.isoformat()})
+        if not await ctx.recheck_stop() and ctx.clock.elapsed_s() - begun_s < _CLOCKS_S / 2:
+            break
     folder = ctx.settings.home / "host-commands"
     folder.mkdir(mode=0o700, exist_ok=True)
     environment = {

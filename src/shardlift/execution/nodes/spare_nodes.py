@@ -29,6 +29,8 @@ from shardlift.planning.roles import holds_data
 from shardlift.planning.safety import last_copies, shard_names
 from shardlift.store.codec import spare_from, to_json
 from shardlift.store.journal import Control
+from shardlift.system.deadlines import STOP_CHECK_VALID_S
+from shardlift.system.pausing import limit_pause
 
 _GONE_S = 60.0
 _HANDOVER_S = 60.0
@@ -242,6 +244,13 @@ async def _stop(spare_ctx: StepContext) -> None:
 
     Raises StepFailedError if it has the only started copy of a shard, or any copy while another node is away.
     """
+    with limit_pause(STOP_CHECK_VALID_S):
+        await _require_may_stop(spare_ctx)
+        spare_ctx.check_lease()
+        await spare_ctx.driver.stop(spare_ctx.node, timeout_s=spare_ctx.settings.stop_timeout_s)
+
+
+async def _require_may_stop(spare_ctx: StepContext) -> None:
     copies = await spare_ctx.engine.shards()
     if any(copy.node == spare_ctx.node.name for copy in copies):
         there = {member.name for member in await spare_ctx.engine.nodes()} | spare_ctx.away
@@ -259,8 +268,6 @@ async def _stop(spare_ctx: StepContext) -> None:
             evidence={"shards_left": alone[:20]},
             remedy="try again: Shardlift relocates these copies first",
         )
-    spare_ctx.check_lease()
-    await spare_ctx.driver.stop(spare_ctx.node, timeout_s=spare_ctx.settings.stop_timeout_s)
 
 
 async def _remove(ctx: StepContext, spare: Node) -> None:

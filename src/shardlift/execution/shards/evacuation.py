@@ -29,6 +29,7 @@ from shardlift.execution.shards.recovery_rate import with_raised_rate
 from shardlift.model import EXCLUDE_ID, EXCLUDE_NAME, CopyState, Explanation, NodeSeen, ShardCopy, SubStep
 from shardlift.planning.advice.blocked_copies import stalled_findings
 from shardlift.planning.safety import last_copies
+from shardlift.system.deadlines import Deadline
 
 _LONG_POLL_S = 5.0
 _EXPLAINED_MAX = 200
@@ -51,6 +52,7 @@ class _Progress:
     stuck: frozenset[tuple[str, int]] = frozenset()
     stuck_since_s: float = 0.0
     allowed_since_s: float | None = None
+    observed_s: float = 0.0  # when this round began to read the shards
     left: int = 0
     reasserted: int = 0
     why: str = ""
@@ -70,14 +72,14 @@ async def evacuate(ctx: StepContext) -> Outcome:
 
 async def _move_all(ctx: StepContext) -> Outcome:
     member = await find_member(ctx)
-    begun_s = ctx.clock.elapsed_s()
-    moved = await move_all_copies(ctx, ctx.settings.drain_timeout_s)
+    deadline = Deadline(ctx.settings.drain_timeout_s, ctx.clock.elapsed_s)
+    moved = await move_all_copies(ctx, deadline)
     progress = _Progress(groups=set(moved))
-    left_s = ctx.settings.drain_timeout_s - (ctx.clock.elapsed_s() - begun_s)
-    async for _ in ctx.rounds(left_s):
+    async for _ in ctx.rounds(deadline):
         await ctx.unless_aborted("while shards were being relocated off the node")
         await _assert_exclusion(ctx, member, progress)
         await ctx.engine.health(wait_stable=True, timeout_s=_LONG_POLL_S)
+        progress.observed_s = ctx.clock.elapsed_s()
         shards = await ctx.engine.shards()
         left = [copy for copy in shards if copy.node == ctx.node.name]
         progress.groups |= {copy.group for copy in left}
@@ -153,17 +155,17 @@ async def _judge(
     if now != progress.stuck or not all(_permanent(reason) for reason in explained):
         progress.stuck, progress.stuck_since_s = now, ctx.clock.elapsed_s()
         return None
-    if ctx.clock.elapsed_s() - progress.stuck_since_s < ctx.settings.drain_stalled_s:
+    if progress.observed_s - progress.stuck_since_s < ctx.settings.drain_stalled_s:
         return None
     raise stalled(now, stalled_findings(await ctx.rule_input(await ctx.engine.observe()), ctx.node.name, explained))
 
 
 def _require_that_allowed_moves_begin(ctx: StepContext, movable: list[Explanation], progress: _Progress) -> None:
-    now_s = ctx.clock.elapsed_s()
+    now_s = progress.observed_s
     if not movable or any(reason.can_move != "yes" for reason in movable):
         progress.allowed_since_s = None
     elif progress.allowed_since_s is None:
-        progress.allowed_since_s = now_s
+        progress.allowed_since_s = ctx.clock.elapsed_s()
     elif now_s - progress.allowed_since_s > max(_ALLOWED_STALL * ctx.settings.drain_stalled_s, 2 * _LONG_POLL_S):
         raise StepFailedError(
             f"{len(movable)} shard copies can be relocated off the node, but none has moved for "

@@ -16,6 +16,7 @@ from shardlift.execution.shards.in_flight_limit import Group, begin_moves
 from shardlift.model import CopyState, Finding, Move, ShardCopy
 from shardlift.planning.plan.explicit_moves import departures
 from shardlift.planning.safety import last_copies, shard_names
+from shardlift.system.deadlines import Deadline
 from shardlift.text.remedy import advise
 
 _SLOT_POLL_S = 1.0
@@ -47,14 +48,14 @@ class _Moves:
     snapshot: bool = False
 
 
-async def move_all_copies(ctx: StepContext, timeout_s: float) -> Mapping[Group, int]:
+async def move_all_copies(ctx: StepContext, deadline: Deadline) -> Mapping[Group, int]:
     """Move all started copies that another node can take. Return the bytes of each when no such copy is left.
 
     Some copies remain for the allocation filter: closed indices on old engines, copies that an allocation decider
     holds, and indices created in the meantime.
     """
     work, poll_s, before = _Moves(everything=True), _SLOT_POLL_S, frozenset[Group]()
-    async for _ in ctx.rounds(timeout_s, pause_last_s=_PAUSE_S):
+    async for _ in ctx.rounds(deadline, pause_last_s=_PAUSE_S):
         await ctx.unless_aborted("while shards were being relocated off the node")
         begun_s = ctx.clock.elapsed_s()
         shards = await ctx.engine.shards()
@@ -83,6 +84,7 @@ async def move_last_copies(ctx: StepContext) -> Outcome:
     work, moved_s = _Moves(everything=False), ctx.clock.elapsed_s()
     async for _ in ctx.rounds(ctx.settings.drain_timeout_s):
         await ctx.unless_aborted("while shards were being relocated off the node")
+        begun_s = ctx.clock.elapsed_s()
         shards = await ctx.engine.shards()
         alone, moving = _alone(shards, ctx.node.name, ctx.away), _moving(shards, ctx.node.name)
         if not alone and not moving:
@@ -97,7 +99,7 @@ async def move_last_copies(ctx: StepContext) -> Outcome:
             await ctx.engine.health(wait_stable=True, timeout_s=_LONG_POLL_S)
         elif work.snapshot:
             moved_s = ctx.clock.elapsed_s()
-        elif ctx.clock.elapsed_s() - moved_s >= ctx.settings.drain_stalled_s:
+        elif begun_s - moved_s >= ctx.settings.drain_stalled_s:
             raise stalled(alone, work.stuck)
     raise StepFailedError(
         f"the node still held the last copy of some shards after {ctx.settings.drain_timeout_s:.0f} s",

@@ -23,8 +23,10 @@ async def wait_for_leases(ctx: StepContext) -> tuple[tuple[RetainedCopy, ...], d
     worth_s, look_at_s = 0.0, begun_s
     rebuilt: tuple[RetainedCopy, ...] = ()
     looks: list[tuple[float, tuple[RetainedCopy, ...]]] = []
-    async for _ in ctx.rounds(limit_s, pause_last_s=_SOON_S):
-        if ctx.clock.elapsed_s() < look_at_s:
+    async for left_s in ctx.rounds(limit_s, pause_last_s=_SOON_S):
+        if not limit_s:  # the operator has disabled this wait
+            break
+        if left_s and ctx.clock.elapsed_s() < look_at_s:
             continue
         try:
             looks.append((ctx.clock.elapsed_s(), await ctx.engine.retained(ctx.node.name)))

@@ -186,11 +186,12 @@ async def _stable(ctx: StepContext, progress: Mapping[str, object]) -> Health:
     """
     recoveries, waiting = _RecoveryProgress(ctx), Unassigned(ctx)
     gone_since_s: float | None = None
-    read_at_s = -math.inf
+    read_at_s, is_last = -math.inf, False
     why, remedy = "the cluster did not respond", None
     async for _ in ctx.rounds(math.inf):
-        if recoveries.stalled:
+        if is_last and recoveries.stalled:
             break
+        is_last, observed_s = recoveries.stalled, ctx.clock.elapsed_s()
         try:
             # Right after the join, copies are unassigned and nothing moves yet, so the engine waits for green itself.
             # The wait is short, because a yellow that mixed versions explain never becomes green.
@@ -202,7 +203,7 @@ async def _stable(ctx: StepContext, progress: Mapping[str, object]) -> Health:
                 gone = [name for name in missing if name not in ctx.also_away]
                 now_s = ctx.clock.elapsed_s()
                 gone_since_s = (now_s if gone_since_s is None else gone_since_s) if gone else None
-                if gone_since_s is not None and now_s - gone_since_s >= _OTHERS_GONE_S:
+                if gone_since_s is not None and observed_s - gone_since_s >= _OTHERS_GONE_S:
                     raise StepFailedError(
                         f"{', '.join(gone)} left the cluster while {ctx.node.name} was down",
                         evidence={"missing": gone, "health": str(health.status)},
@@ -214,7 +215,7 @@ async def _stable(ctx: StepContext, progress: Mapping[str, object]) -> Health:
                 if health.status is Health.GREEN:
                     return health.status
                 begun_s = ctx.clock.elapsed_s()
-                if begun_s < read_at_s:
+                if begun_s < read_at_s and not is_last:
                     continue
                 seen = await ctx.engine.observe()
                 unexplained = unexplained_unassigned(seen)
@@ -251,7 +252,7 @@ class _RecoveryProgress:
 
     async def update(self, health: HealthSeen) -> None:
         begun_s = self._ctx.clock.elapsed_s()
-        if begun_s < self._read_at_s:
+        if begun_s < self._read_at_s and not self.stalled:
             return
         copied = sum(one.bytes for one in await self._ctx.engine.recoveries())
         now_s = self._ctx.clock.elapsed_s()

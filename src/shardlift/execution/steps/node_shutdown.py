@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from shardlift.execution.context import Outcome, StepContext, StepFailedError
 from shardlift.execution.host_work import host_work
 from shardlift.execution.nodes.spare_nodes import join_temporary_master
@@ -10,6 +12,7 @@ from shardlift.execution.nodes.versions import require_same_version
 from shardlift.execution.shards.late_copies import LateCopies, move_late_copies
 from shardlift.hosts.at_once import on_each
 from shardlift.hosts.ssh.scripts import script_of
+from shardlift.system.deadlines import STOP_CHECK_VALID_S
 
 # A node that does not answer for a moment is not away.
 _BLIP_S = 10.0
@@ -26,7 +29,7 @@ async def node_shutdown(ctx: StepContext) -> Outcome:
     if await ctx.hosts.process(ctx.node) is not None:
         await _check_other_hosts(ctx)
         await join_temporary_master(ctx)
-        await _require_may_stop(ctx)
+        ctx = await _check_stop(ctx)
     return await host_work(ctx.policy).stop(ctx)
 
 
@@ -49,8 +52,24 @@ async def _check_other_hosts(ctx: StepContext) -> None:
         await on_each(others, lambda node: ctx.driver.check_installation(node, ctx.image, key=ctx.task_id))
 
 
-async def _require_may_stop(ctx: StepContext) -> None:
-    """Raise StepFailedError unless the cluster can do without the node now.
+async def _check_stop(ctx: StepContext) -> StepContext:
+    """Return a context that repeats these checks if the stop is delayed, for example by a suspension."""
+    checked_s = await _require_may_stop(ctx)
+
+    async def recheck() -> bool:
+        nonlocal checked_s
+        if ctx.clock.elapsed_s() - checked_s < STOP_CHECK_VALID_S:
+            return False
+        await ctx.report({"waiting_for": "the checks before the stop, which are repeated after a delay"})
+        await _require_may_stop(ctx)
+        checked_s = ctx.clock.elapsed_s()  # otherwise, checks that are always this slow would repeat forever
+        return True
+
+    return replace(ctx, recheck_stop=recheck)
+
+
+async def _require_may_stop(ctx: StepContext) -> float:
+    """Raise StepFailedError unless the cluster can do without the node now. Return when that observation began.
 
     A master-eligible node that hangs stays in the cluster for half a minute, but its vote is already missing. The
     last copies of new indices leave first, if the plan moves such copies.
@@ -58,16 +77,17 @@ async def _require_may_stop(ctx: StepContext) -> None:
     problem, moved_s = None, None
     async for _ in ctx.rounds(ctx.settings.drain_timeout_s):
         await snapshots_end(ctx)
+        begun_s = ctx.clock.elapsed_s()
         problem = await why_not_stop(ctx)
         if problem is None:
-            return
+            return begun_s
         late = await move_late_copies(ctx) if problem.findings else LateCopies()
         if late.leaving:
             await ctx.unless_aborted("before the node was stopped")
             await ctx.report({"waiting_for": late.waiting_for})
         if late.leaving or moved_s is None:
             moved_s = ctx.clock.elapsed_s()
-        elif ctx.clock.elapsed_s() - moved_s >= _BLIP_S:
+        elif begun_s - moved_s >= _BLIP_S:
             break
     assert problem is not None, "there was at least one round"
     raise problem

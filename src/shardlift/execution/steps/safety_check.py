@@ -48,10 +48,10 @@ async def _wait_for_rules(ctx: StepContext) -> tuple[Observation, tuple[Finding,
     """Return the first observation in which no rule blocks, and its warnings. Raises StepFailedError."""
     blocking: tuple[Finding, ...] = ()
     look_at_s, red_since_s = ctx.clock.elapsed_s(), None
-    async for _ in ctx.rounds(ctx.settings.safety_timeout_s):
+    async for left_s in ctx.rounds(ctx.settings.safety_timeout_s):
         await ctx.unless_aborted("before the node was stopped")
         begun_s = ctx.clock.elapsed_s()
-        if begun_s < look_at_s:
+        if left_s and begun_s < look_at_s:
             continue
         asked = await rule_input_for_stop(ctx)
         seen, findings = asked.seen, check_node(asked)
@@ -60,7 +60,7 @@ async def _wait_for_rules(ctx: StepContext) -> tuple[Observation, tuple[Finding,
             return seen, findings
         now_s = ctx.clock.elapsed_s()
         red_since_s = None if seen.health.status is not Health.RED else red_since_s or now_s
-        lasting = red_since_s is not None and now_s - red_since_s >= ctx.settings.drain_stalled_s
+        lasting = red_since_s is not None and begun_s - red_since_s >= ctx.settings.drain_stalled_s
         reason = None if lasting else await _passing(ctx, blocking)
         if reason is None:
             break

@@ -58,11 +58,11 @@ async def traffic_removal(ctx: StepContext) -> Outcome:
 
 async def _wait_for_requests(ctx: StepContext, hook: TrafficHook, answer: str, evidence: dict[str, object]) -> Outcome:
     begun_s, quiet, seen = ctx.clock.elapsed_s(), 0, _InFlight(None, None)
-    async for _ in ctx.rounds(hook.in_flight_timeout_s):
+    async for left_s in ctx.rounds(hook.in_flight_timeout_s):
         await ctx.unless_aborted("before the node was stopped")
         seen = _InFlight(await ctx.engine.in_flight(ctx.node.name), await _sessions(ctx))
         quiet = quiet + 1 if seen.none else 0
-        if quiet >= _QUIET_LOOKS:
+        if quiet >= (_QUIET_LOOKS if left_s else 1):  # nothing is still on its way after the whole timeout
             waited_s = ctx.clock.elapsed_s() - begun_s
             more = {**seen.evidence, "waited_s": round(waited_s, 3)}
             return Outcome(

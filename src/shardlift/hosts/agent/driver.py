@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from abc import abstractmethod
-from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 
 from shardlift.errors import DriverError
@@ -16,6 +16,8 @@ from shardlift.hosts.configuration.yaml_settings import SettingsFile
 from shardlift.hosts.protocol import Backup, Driver, ProcessSeen, Restored, Stopped
 from shardlift.hosts.ssh.scripts import forget_script, run_script
 from shardlift.model import Image, Node, PluginSeen
+from shardlift.system.deadlines import STOP_CHECK_VALID_S, Deadline
+from shardlift.system.pausing import limit_pause
 from shardlift.system.program import Ended
 
 LOOK_S = 0.2
@@ -46,24 +48,26 @@ class AgentDriver(Driver):
         return (await self.agent(node).process(self.unit(node))).living
 
     async def stop(self, node: Node, *, timeout_s: float) -> Stopped:
-        agent, begun_s, already = self.agent(node), now_s(), await self._has_ended(node)
-        killed = not await self._end(node, agent.stop, timeout_s)
-        if killed and not await self._end(node, agent.kill, _KILLED_S):
+        """Stop the engine. Only `start` starts it again.
+
+        So this calls the agent even if the engine has exited. A unit without a process may be about to start one.
+        """
+        with limit_pause(STOP_CHECK_VALID_S):
+            agent, begun_s, already = self.agent(node), now_s(), await self._has_ended(node)
+            await agent.stop(self.unit(node))
+        if killed := not await self._wait_for_exit(node, timeout_s):
+            await agent.kill(self.unit(node))
+        if killed and not await self._wait_for_exit(node, _KILLED_S):
             raise DriverError(
                 f"the engine on {node.name} is still running {_KILLED_S:.0f} s after SIGKILL",
                 remedy="it is stuck in the kernel, usually on a failed disk or network mount: fix that, then try again",
             )
         return Stopped(already=already and not killed, killed=killed, took_s=now_s() - begun_s)
 
-    async def _end(self, node: Node, end: Callable[[str], Awaitable[None]], timeout_s: float) -> bool:
-        """End the engine, and return whether it has ended in time. From then on, only `start` starts it again.
-
-        So this also asks the agent if the engine has ended before. A unit without a process may be about to start one.
-        """
-        until_s = now_s() + timeout_s
-        await end(self.unit(node))
+    async def _wait_for_exit(self, node: Node, timeout_s: float) -> bool:
+        deadline = Deadline(timeout_s)
         while not await self._has_ended(node):
-            if now_s() > until_s:
+            if deadline.missed():
                 return False
             await asyncio.sleep(LOOK_S)
         return True

@@ -19,6 +19,7 @@ from shardlift.errors import DriverError
 from shardlift.hosts.protocol import Backup, Completed, Host, HostUnreachableError, ProcessSeen
 from shardlift.model import PluginSeen
 from shardlift.releases.data_entries import DATA_ENTRIES
+from shardlift.system.deadlines import Stopwatch
 
 CAUSE, _REMEDY = "shardlift-host: ", "remedy: "
 _NO_FILE = 3
@@ -140,14 +141,14 @@ class NodeAgent(ABC):
         return self._checked(await self._heard(lambda: self._run(words, stdin, timeout_s)))
 
     async def _heard(self, work: Callable[[], Awaitable[Completed]]) -> Completed:
-        until_s = now_s() + self.silent_s
-        while True:
-            try:
-                return await work()
-            except HostUnreachableError:
-                if now_s() >= until_s:
-                    raise
-            await asyncio.sleep(_PAUSE_S)
+        with Stopwatch() as stopwatch:
+            while True:
+                try:
+                    return await work()
+                except HostUnreachableError:
+                    if stopwatch.elapsed_s() >= self.silent_s:
+                        raise
+                await asyncio.sleep(_PAUSE_S)
 
     def _checked(self, ended: Completed) -> bytes:
         return require_success(self.host.name, ended)

@@ -14,12 +14,12 @@ import aiohttp
 
 from shardlift.engine.relay import RelayConnector
 from shardlift.errors import DriverError
-from shardlift.hosts.agent.node import now_s
 from shardlift.hosts.compose.container import Container
 from shardlift.hosts.compose.image_edits import split_image
 from shardlift.hosts.compose.project import Sources
 from shardlift.hosts.compose.services import Services
 from shardlift.model import EngineKind
+from shardlift.system.deadlines import Deadline
 from shardlift.text.log_cause import cause_in
 from shardlift.text.printed import command
 from shardlift.text.remedy import advise
@@ -62,10 +62,10 @@ async def start_dashboards(services: Services, timeout_s: float) -> None:
 
 async def _wait_until_ready(services: Services, service: str, timeout_s: float) -> None:
     """It keeps running after a timeout, because an interrupted migration blocks the next start."""
-    deadline_s, first = now_s() + timeout_s, await services.require(service)
+    deadline, first = Deadline(timeout_s), await services.require(service)
     while not await _is_ready(services, container := await services.require(service)):
         crashed = container.status != "running" or container.restart_count > first.restart_count
-        if crashed or now_s() >= deadline_s:
+        if crashed or deadline.missed():
             problem = "has exited" if crashed else f"is not ready after {timeout_s:.0f} s"
             raise DriverError(
                 f"the nodes are running, but {service} {problem}{cause_in(await services.read_log(container, 40))}",

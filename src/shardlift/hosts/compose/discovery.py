@@ -15,6 +15,7 @@ from shardlift.hosts.compose.container import LABEL, Container
 from shardlift.hosts.compose.docker import Docker, build_error, summarize_error
 from shardlift.hosts.ssh.commands import SshHost
 from shardlift.model.access import ComposeNode, ComposeProject
+from shardlift.system.deadlines import active_timeout
 from shardlift.text.readable import some
 from shardlift.text.remedy import advise
 
@@ -100,7 +101,7 @@ async def detect_scheme(docker: Docker, service: str, port: int) -> str:
             context.wrap_bio(ssl.MemoryBIO(), outgoing).do_handshake()
         except ssl.SSLWantReadError:
             writer.write(outgoing.read() + b"\r\n\r\n")  # the empty line makes an HTTP server respond
-        async with asyncio.timeout(_TIMEOUT_S):
+        async with active_timeout(_TIMEOUT_S):
             return "https" if await reader.read(1) in {b"\x15", b"\x16"} else "http"  # a TLS alert or handshake
     except ConnectionResetError:
         return "http"

@@ -11,12 +11,12 @@ from errno import ECONNREFUSED, EHOSTUNREACH
 from typing import Any
 
 from shardlift.errors import DriverError
-from shardlift.hosts.agent.node import now_s
 from shardlift.hosts.compose.container import LABEL, Container
 from shardlift.hosts.configuration.change import shown
 from shardlift.hosts.protocol import Completed, HostUnreachableError
 from shardlift.hosts.ssh.commands import SshHost
 from shardlift.model.access import ComposeProject
+from shardlift.system.deadlines import Stopwatch
 
 LONG_TIMEOUT_S = 3600.0
 _TIMEOUT_S = 120.0
@@ -69,15 +69,15 @@ class Docker:
 
     async def call(self, argv: Sequence[str], *, stdin: bytes = b"", timeout_s: float = _TIMEOUT_S) -> Completed:
         """Run a command with access to Docker, and return its result."""
-        deadline_s = now_s() + self._retry_s
-        while True:
-            try:
-                await self._verify_engine()
-                return await self._call_once(argv, stdin, timeout_s)
-            except HostUnreachableError:
-                if now_s() >= deadline_s:
-                    raise
-            await asyncio.sleep(_RETRY_PAUSE_S)
+        with Stopwatch() as stopwatch:
+            while True:
+                try:
+                    await self._verify_engine()
+                    return await self._call_once(argv, stdin, timeout_s)
+                except HostUnreachableError:
+                    if stopwatch.elapsed_s() >= self._retry_s:
+                        raise
+                await asyncio.sleep(_RETRY_PAUSE_S)
 
     async def run(self, *argv: str, action: str, stdin: bytes = b"", timeout_s: float = _TIMEOUT_S) -> bytes:
         """Return the output of a command that must succeed. `action` completes "cannot ..." in the error."""

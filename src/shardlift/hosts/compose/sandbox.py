@@ -12,13 +12,14 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from shardlift.errors import DriverError
-from shardlift.hosts.agent.node import Answer, now_s, require_success
+from shardlift.hosts.agent.node import Answer, require_success
 from shardlift.hosts.agent.systemd import archive_of
 from shardlift.hosts.compose.container import Container, is_below
 from shardlift.hosts.compose.helper import build_program
 from shardlift.hosts.compose.services import Services
 from shardlift.hosts.compose.settings_edits import Variables
 from shardlift.model.access import ComposeNode
+from shardlift.system.deadlines import Deadline
 
 _LABEL = "shardlift.sandbox"
 _INHERITED = ("entrypoint", "command", "user", "group_add", "working_dir", "ulimits", "cap_add", "platform", "tmpfs")
@@ -95,7 +96,7 @@ class NodeCopy:
             # Docker gives the files to root, and OpenSearch's entrypoint may append to them.
             await docker.run(*copy, action="configure the copy of the node", stdin=archive_of(launch.files, 0o666))
         await docker.run("docker", "start", name, action="start the copy of the node")
-        deadline_s = now_s() + launch.timeout_s
+        deadline = Deadline(launch.timeout_s)
         while not Answer(await self.call("listens", str(launch.port))).text("result"):
             (found,) = await docker.list_containers(f"name=^{name}$")
             if found.status != "running":
@@ -103,7 +104,7 @@ class NodeCopy:
                 if found.exit_code == 137 or any(map(_OUT_OF_MEMORY.search, log)):  # noqa: PLR2004  (SIGKILL)
                     raise UnclearStartError(f"the copy ran out of memory, with a heap of {launch.heap_mib} MiB")
                 return log
-            if now_s() > deadline_s:
+            if deadline.missed():
                 raise UnclearStartError(f"the copy of the node did not start within {launch.timeout_s:.0f} s")
         return None
 

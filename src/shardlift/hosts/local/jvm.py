@@ -20,6 +20,7 @@ from shardlift.errors import DriverError
 from shardlift.hosts.local.users import NodeUser
 from shardlift.images.store import UnpackedImage
 from shardlift.model import Image, java_words
+from shardlift.system.program import run_command
 from shardlift.text.printed import command
 from shardlift.text.remedy import advise
 
@@ -190,9 +191,7 @@ def _ask_version(java: Path) -> str:
 
 def _run(java: Path, option: str) -> str:
     try:
-        answer = subprocess.run(  # noqa: S603  # the Java that we are about to run anyway
-            [java, option], capture_output=True, text=True, check=False, timeout=_PROBE_TIMEOUT_S
-        )
+        answer = run_command([java, option], timeout_s=_PROBE_TIMEOUT_S)
     except (OSError, subprocess.TimeoutExpired):
         return ""
-    return answer.stdout + answer.stderr
+    return (answer.stdout + answer.stderr).decode(errors="replace")

@@ -7,11 +7,13 @@ import os
 import subprocess
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import TypeVar
 
 from shardlift.errors import DriverError
 from shardlift.hosts.agent.node import NodeAgent, joined
 from shardlift.hosts.protocol import Completed
+from shardlift.system.program import run_command
 
 T = TypeVar("T")
 PARTS = ("files", "data_entries", "restore_configuration", "kept", "folder")
@@ -44,11 +46,7 @@ class ThisMachine:
     name: str = "this machine"
 
     async def run(self, argv: Sequence[str], *, stdin: bytes = b"", timeout_s: float) -> Completed:
-        def work() -> subprocess.CompletedProcess[bytes]:
-            return subprocess.run(  # noqa: S603  # our own commands
-                argv, input=stdin, capture_output=True, check=False, timeout=timeout_s, start_new_session=True
-            )
-
+        work = partial(run_command, argv, timeout_s=timeout_s, stdin=stdin, new_session=True)
         try:
             ended = await in_thread(work, self.name)
         except subprocess.TimeoutExpired:

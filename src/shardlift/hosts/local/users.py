@@ -21,6 +21,7 @@ from shardlift.config.home import file_lock
 from shardlift.errors import DriverError, UsageError
 from shardlift.hosts.local import guarded
 from shardlift.hosts.local.layout import NodePaths
+from shardlift.system.program import run_command
 from shardlift.text.printed import command
 from shardlift.text.remedy import advise
 
@@ -226,17 +227,10 @@ class SystemUsers:
         if path is None:
             return f"{program} is not installed on this machine"
         try:
-            answer = subprocess.run(  # noqa: S603  # fixed words and the id of a cluster
-                [path, *arguments],
-                capture_output=True,
-                text=True,
-                check=False,
-                timeout=_TIMEOUT_S,
-                stdin=subprocess.DEVNULL,
-            )
+            answer = run_command([path, *arguments], timeout_s=_TIMEOUT_S)
         except subprocess.TimeoutExpired:
             return f"{program} timed out after {_TIMEOUT_S} s"
-        return answer.stderr.strip() or f"{program} exited with code {answer.returncode}"
+        return answer.stderr.decode(errors="replace").strip() or f"{program} exited with code {answer.returncode}"
 
 
 def account_name(cluster_id: str) -> str:

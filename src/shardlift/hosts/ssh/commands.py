@@ -14,6 +14,7 @@ from shardlift.errors import DriverError, ShardliftError
 from shardlift.hosts.local.connections import LocalConnections
 from shardlift.hosts.protocol import Completed, HostUnreachableError
 from shardlift.model import SshLogin
+from shardlift.system.deadlines import active_timeout
 from shardlift.system.program import one_line
 from shardlift.text.printed import command
 from shardlift.text.remedy import advise
@@ -190,7 +191,7 @@ class SshHost:
         shown = shlex.join(argv)[:_SHOWN]
         try:
             try:
-                async with asyncio.timeout(timeout_s):
+                async with active_timeout(timeout_s):
                     done = await work
             except TimeoutError:
                 raise HostUnreachableError(

@@ -10,7 +10,6 @@ from dataclasses import dataclass
 from shardlift.errors import DriverError
 from shardlift.hosts.activity import doing
 from shardlift.hosts.agent.moves import SpareSeen
-from shardlift.hosts.agent.node import now_s
 from shardlift.hosts.at_once import on_each
 from shardlift.hosts.configuration.change import Change, decoded
 from shardlift.hosts.configuration.moved_settings import HOSTS_FILE, moved_file, with_forced
@@ -20,6 +19,7 @@ from shardlift.hosts.protocol import Foreseen, HostUnreachableError, Machines
 from shardlift.hosts.ssh.units import Units
 from shardlift.model import Access, Finding, ForcedZones, InstanceType, NewHost, Node, Severity
 from shardlift.model.installed_version import advise_reinstall_or_upgrade
+from shardlift.system.deadlines import Deadline
 from shardlift.text.remedy import advise, join_remedies
 
 _PAUSE_S = 2.0
@@ -194,11 +194,13 @@ class RemoteHosts(Units, Machines):
         return None
 
     async def reboot(self, node: Node, *, key: str, timeout_s: float) -> None:
-        unit, until_s = self.unit(node), now_s() + timeout_s
-        while now_s() < until_s:
+        unit, deadline = self.unit(node), Deadline(timeout_s)
+        while True:
             with suppress(HostUnreachableError):
                 if await self.agent_of(node.address).reboot(key, unit):
                     return
+            if deadline.missed():
+                break
             await asyncio.sleep(_PAUSE_S)
         raise DriverError(
             f"the host of {node.name} did not come back within {timeout_s:.0f} s of its reboot",

@@ -25,6 +25,8 @@ import asyncssh
 from shardlift.errors import DriverError
 from shardlift.hosts.protocol import Completed, HostUnreachableError
 from shardlift.hosts.ssh.ssh_config import for_asyncssh
+from shardlift.system.deadlines import active_timeout
+from shardlift.system.pausing import ungated_context
 from shardlift.text.printed import command
 from shardlift.text.remedy import advise
 
@@ -149,7 +151,8 @@ class Connections:
         """Return the open connection. All callers wait for one attempt, which goes on if one of them gives up."""
         task = self._opened.get(to)
         if not self._closed and (task is None or (task.done() and not _usable(task))):
-            task = self._opened[to] = asyncio.create_task(self._open(to))
+            # The connection is shared, and must send its keepalives while this caller is paused.
+            task = self._opened[to] = asyncio.create_task(self._open(to), context=ungated_context())
         if task is not None:
             await asyncio.wait((task,))
         if task is None or task.cancelled():
@@ -167,7 +170,7 @@ class Connections:
             setup = await self._setup(to, Path(folder))
             at = setup.place
             tunnel = await self._connection(setup.jump) if setup.jump else None
-            async with asyncio.timeout(_CONNECT_S):
+            async with active_timeout(_CONNECT_S):
                 return await setup.connect(tunnel)
         except asyncssh.Error as error:
             raise _unreachable(to, error.reason, at) from None

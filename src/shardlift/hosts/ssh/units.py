@@ -31,6 +31,7 @@ from shardlift.images.archive import digest, is_gzip
 from shardlift.images.catalogue import Catalogue
 from shardlift.images.store import ImageStore
 from shardlift.model import EngineKind, HostReport, Image, Installed, Node, Rehearsal, Version
+from shardlift.system.deadlines import Deadline
 from shardlift.text.log_cause import cause_in
 from shardlift.text.remedy import advise
 
@@ -273,11 +274,12 @@ class Units(AgentKeeper, Revertible):
         await self.agent(node).start(unit)
         begun_s = now_s()
         while True:
+            waited_s = now_s() - begun_s
             look = await self.agent(node).process(unit)
             if (seen := look.living) is not None:
                 return seen
             prepares = look.state is UnitState.STARTING and look.result == "success"
-            if look.state is UnitState.FAILED or now_s() > begun_s + (_PREPARED_S if prepares else _BEGUN_S):
+            if look.state is UnitState.FAILED or waited_s > (_PREPARED_S if prepares else _BEGUN_S):
                 cause = ""
                 with suppress(DriverError):  # the engine may have exited before the first query saw its process
                     cause = cause_in(await self.log_tail(node))
@@ -341,7 +343,7 @@ class Units(AgentKeeper, Revertible):
         """Install a version that is on the host, and return whether it is new there. After a reboot, begin again."""
         install = partial(self.agent(node).install, key, self.unit(node), package, version)
         is_new = await install()
-        until_s, interrupted = now_s() + _INSTALLED_S, 0
+        deadline, interrupted = Deadline(_INSTALLED_S), 0
         while True:
             seen = await self.agent(node).installing(key)
             if seen.state is JobState.DONE:
@@ -350,7 +352,7 @@ class Units(AgentKeeper, Revertible):
                 interrupted += 1
                 await install()
                 continue
-            if seen.state is not JobState.RUNNING or now_s() > until_s:
+            if seen.state is not JobState.RUNNING or deadline.missed():
                 raise DriverError(
                     f"{package}:{version} is not installed on {node.name}: {seen.failure or seen.state}",
                     remedy=seen.remedy or "try again: Shardlift repeats the installation, and repairs the package",

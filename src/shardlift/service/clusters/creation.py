@@ -25,6 +25,7 @@ from shardlift.store.leases import Lease, Leases, despite_late_renewals
 from shardlift.store.store import Store, begin_removal, require_available, require_idle, set_created
 from shardlift.store.turns import SPARE
 from shardlift.system.clock import Clock
+from shardlift.system.deadlines import Deadline
 from shardlift.text.remedy import advise
 
 _log = structlog.get_logger(__name__)
@@ -263,8 +264,8 @@ class ClusterMaker:
         expected = {node.name for node in cluster.nodes}
         clock = self._backend.clock(cluster, self._clock)
         bound_s = self._settings.boot_timeout_s
-        end_s = clock.elapsed_s() + bound_s
-        while clock.elapsed_s() < end_s:
+        deadline = Deadline(bound_s, clock.elapsed_s)
+        while True:
             for node in cluster.nodes:
                 await asyncio.sleep(0)
                 if await driver.process(node) is None:
@@ -275,6 +276,8 @@ class ClusterMaker:
                     health = await engine.health(wait_status=Health.GREEN, timeout_s=_JOIN_POLL_S)
                     if health.status is Health.GREEN:
                         return
+            if deadline.missed():
+                break
             await clock.sleep(_ROUND_S)
         tails = "\n".join([line for node in cluster.nodes for line in await driver.log_tail(node, 10)])
         raise DriverError(

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import asyncio
-
 from shardlift.errors import DriverError, RefusedError
 from shardlift.hosts.at_once import on_each
 from shardlift.hosts.protocol import Keeper
 from shardlift.model import Cluster, Kept, Node, Rehearsal
+from shardlift.system.deadlines import Stopwatch, active_timeout
 from shardlift.text.readable import some
 from shardlift.text.remedy import advise
 
@@ -16,7 +15,7 @@ _CAUSES_MAX = 3
 
 async def rehearse_rollback(keeper: Keeper, cluster: Cluster, kept: Kept, timeout_s: float) -> tuple[str, ...]:
     """Return a warning if the result is unknown for any node. Raises RefusedError only for a proven failure."""
-    deadline = asyncio.get_running_loop().time() + timeout_s
+    stopwatch = Stopwatch()
 
     async def may_be_running(node: Node) -> bool:
         try:
@@ -26,16 +25,17 @@ async def rehearse_rollback(keeper: Keeper, cluster: Cluster, kept: Kept, timeou
 
     async def rehearse(node: Node) -> tuple[str, Rehearsal]:
         try:
-            async with asyncio.timeout_at(deadline):
+            async with active_timeout(timeout_s - stopwatch.elapsed_s()):
                 return node.name, await keeper.rehearse_rollback(node, key=kept.task_id)
         except DriverError as error:
             return node.name, Rehearsal(starts=None, cause=error.message)
         except TimeoutError:
             return node.name, Rehearsal(starts=None, cause="the rehearsal timed out")
 
-    if not any(await on_each(cluster.nodes, may_be_running)):
-        return ()
-    results = await on_each(cluster.nodes, rehearse)
+    with stopwatch:
+        if not any(await on_each(cluster.nodes, may_be_running)):
+            return ()
+        results = await on_each(cluster.nodes, rehearse)
     if failed := {name: result.cause for name, result in results if result.starts is False}:
         raise RefusedError(
             f"cluster {cluster.name} cannot be rolled back: {kept.release} failed its rehearsal on {_describe(failed)}",

@@ -12,9 +12,9 @@ find_lock_holder() { # print the process that has locked the package database. T
 }
 
 wait_for_package_lock() {
-    local holder deadline=$(($(date +%s) + LOCK_SECONDS))
-    while holder=$(find_lock_holder); do
-        test "$(date +%s)" -lt "$deadline" ||
+    local holder checked deadline=$(($(date +%s) + LOCK_SECONDS))
+    while checked=$(date +%s) && holder=$(find_lock_holder); do
+        test "$checked" -lt "$deadline" ||
             fail "another package manager is running: $holder" "wait until it has finished, then try again"
         sleep 1
     done

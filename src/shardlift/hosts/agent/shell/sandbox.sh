@@ -113,10 +113,10 @@ sandbox_start() { # MIB SECONDS yes|no FREE; yes: the node keeps the data of its
     systemctl start "$copy" 2>/dev/null
     begun=$(date +%s) seconds=0
     until sandbox_listens; do
-        sleep 0.3
-        seconds=$(($(date +%s) - begun))
         test "$seconds" -lt $SANDBOX_START_SECONDS && ! has_ended && systemctl -q is-active "$copy" ||
             { collect_errors && explain_rehearsal; }
+        sleep 0.3
+        seconds=$(($(date +%s) - begun))
     done
     put starts yes
 }

@@ -9,10 +9,12 @@ locked() { # OUTPUT: whether another package manager held a lock
 }
 
 patient() { # run a command, set output, and repeat it while another package manager holds a lock
-    limit=$(($(date +%s) + LOCK_SECONDS))
+    tried=$(date +%s)
+    limit=$((tried + LOCK_SECONDS))
     while ! output=$("$@" 2>&1 </dev/null); do
-        locked "$output" && test "$(date +%s)" -lt "$limit" || return 1
+        locked "$output" && test "$tried" -lt "$limit" || return 1
         sleep 2
+        tried=$(date +%s)
     done
 }
 

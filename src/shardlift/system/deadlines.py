@@ -1,0 +1,94 @@
+"""Timeouts that do not expire merely because this process was suspended, paused or starved of CPU."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from typing import Self
+
+from shardlift.system.pausing import get_gate
+
+STOP_CHECK_VALID_S = 30.0
+"""How long the checks before a node's stop remain valid."""
+# If two polls are further apart, the process was probably suspended.
+_POLL_GAP_MAX_S = 120.0
+_TICK_S = 1.0
+# A tick that is later than this counts very little. It does count, so that timeouts expire under constant overload.
+_LATE_S, _LATE_COUNTS_S = 0.5, 0.05
+_RESOLUTION_S = 0.001  # of uvloop's timers
+
+
+class Deadline:
+    """The timeout of a polling loop. It is missed only after an unsuccessful poll that began after the deadline.
+
+    `now_s` reads the clock; by default, that of the event loop. A gap between two polls counts for two minutes at most.
+    """
+
+    def __init__(self, timeout_s: float, now_s: Callable[[], float] | None = None) -> None:
+        self._now_s = now_s or asyncio.get_running_loop().time
+        self._read_s = self._now_s()
+        self._end_s = self._read_s + timeout_s
+        self._passed = False
+
+    def left_s(self) -> float:
+        """Return the seconds until the deadline, or 0 after it."""
+        before_s, self._read_s = self._read_s, self._now_s()
+        self._end_s += max(self._read_s - before_s - _POLL_GAP_MAX_S, 0)
+        return max(round(self._end_s - self._read_s, 6), 0)  # no clock passes a rounding error
+
+    def missed(self) -> bool:
+        """Return whether to give up. Call this once after each unsuccessful poll."""
+        missed, self._passed = self._passed, not self.left_s()
+        return missed
+
+
+class Stopwatch:
+    """Measures the time in which the current task could run, inside a `with` block.
+
+    It detects a suspension by a timer that fires late. It calls `on_limit` once it has measured `limit_s`.
+    """
+
+    def __init__(self, limit_s: float = math.inf, on_limit: Callable[[], None] = lambda: None) -> None:
+        self._limit_s = limit_s
+        self._on_limit = on_limit
+        self._loop = asyncio.get_running_loop()
+        self._gate = get_gate()
+        self._counted_s = 0.0
+
+    def __enter__(self) -> Self:
+        self._schedule()
+        return self
+
+    def __exit__(self, *_error: object) -> None:
+        self._timer.cancel()
+
+    def elapsed_s(self) -> float:
+        if self._gate is not None and not self._gate.is_open():
+            return self._counted_s
+        passed_s = self._loop.time() - self._ticked_s
+        return self._counted_s + (passed_s if passed_s <= self._interval_s + _LATE_S else _LATE_COUNTS_S)
+
+    def _schedule(self) -> None:
+        self._ticked_s = self._loop.time()
+        self._interval_s = max(min(self._limit_s - self._counted_s, _TICK_S), _RESOLUTION_S)
+        self._timer = self._loop.call_later(self._interval_s, self._tick)
+
+    def _tick(self) -> None:
+        self._counted_s = self.elapsed_s()
+        if self._limit_s - self._counted_s < _RESOLUTION_S:
+            self._on_limit()
+        else:
+            self._schedule()
+
+
+@asynccontextmanager
+async def active_timeout(timeout_s: float) -> AsyncIterator[None]:
+    """Work like `asyncio.timeout`, but count only the time in which the task could run.
+
+    `asyncio.timeout` expires immediately after a suspension, even if the response arrived long before.
+    """
+    async with asyncio.timeout(None) as timeout:
+        with Stopwatch(timeout_s, lambda: timeout.reschedule(asyncio.get_running_loop().time())):
+            yield

@@ -1,0 +1,172 @@
+"""Pauses a task and all tasks that it has started, as SIGSTOP pauses a process.
+
+Work under a cluster lease runs behind a `Gate`. While the gate is closed, none of its tasks resumes from an `await`. So
+the work cannot start a side effect, whether or not it checks the lease first (invariant 2).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Iterator
+from contextlib import asynccontextmanager, contextmanager
+from contextvars import Context, ContextVar, copy_context
+from functools import partial
+from typing import Any
+
+_gate: ContextVar[Gate | None] = ContextVar("gate", default=None)
+
+
+class Gate:
+    """Controls the current task, its `owner`, and the tasks that it starts inside `applied`.
+
+    `is_open`: whether they may run now. `is_lost`: whether the gate will never open again. `give_up` must cancel the
+    owner and call `revoke`. The gate also calls it if a task is cancelled during a pause, because the task would have
+    to run to handle that.
+    """
+
+    def __init__(self, is_open: Callable[[], bool], is_lost: Callable[[], bool], give_up: Callable[[], None]) -> None:
+        self.is_open = is_open
+        self.is_lost = is_lost
+        self.give_up = give_up
+        self.owner = asyncio.current_task()
+        self.revoked = False
+        self.pause_limits_s: list[float] = []
+        self._waiters: list[asyncio.Future[None]] = []
+
+    @property
+    def pause_limit_s(self) -> float:
+        """Return the longest pause after which the work may continue. See `limit_pause`."""
+        return min(self.pause_limits_s, default=math.inf)
+
+    @contextmanager
+    def applied(self) -> Iterator[None]:
+        token = _gate.set(self)
+        try:
+            yield
+        finally:
+            _gate.reset(token)
+
+    def add_waiter(self) -> asyncio.Future[None]:
+        self._waiters.append(asyncio.get_running_loop().create_future())
+        return self._waiters[-1]
+
+    def wake(self) -> None:
+        """Let the paused tasks check the gate again."""
+        waiters, self._waiters = self._waiters, []
+        for waiter in waiters:
+            if not waiter.done():
+                waiter.set_result(None)
+
+    def revoke(self) -> None:
+        """Cancel each of the other tasks when it next resumes, even if it is shielded."""
+        self.revoked = True
+        self.wake()
+
+
+class _Pausable(Coroutine[Any, Any, Any]):
+    """The coroutine of a task. It checks the task's gate each time before it resumes."""
+
+    def __init__(self, inner: Coroutine[Any, Any, Any], gate: Gate | None) -> None:
+        self._inner = inner
+        self._deferred: Callable[[], Any] | None = None
+        # A task that starts after the revocation is part of the cleanup.
+        self._cancelled_by = gate if gate is not None and gate.revoked else None
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._inner, name)  # asyncio and AnyIO inspect `cr_frame` and similar attributes
+
+    def __await__(self) -> Generator[Any, Any, Any]:
+        return self._inner.__await__()
+
+    def send(self, value: Any) -> Any:
+        if self._deferred is None and _gate.get() is None:
+            return self._inner.send(value)
+        return self._resume(self._deferred or partial(self._inner.send, value))
+
+    def throw(self, *error: Any) -> Any:
+        return self._resume(partial(self._inner.throw, *error))
+
+    def close(self) -> None:
+        self._inner.close()
+
+    def _resume(self, step: Callable[[], Any]) -> Any:
+        """Run the step, or return what the task must wait for. After None, the task delivers its cancellation."""
+        self._deferred = None
+        gate, task = _gate.get(), asyncio.current_task()
+        if gate is None or task is None or gate is self._cancelled_by:
+            return step()
+        if not gate.revoked and not gate.is_open():
+            if not task.cancelling() and not gate.is_lost():
+                self._deferred = step
+                return next(iter(gate.add_waiter()))  # as `await` does
+            gate.give_up()
+            if task is gate.owner:
+                return None
+        if gate.revoked and task is not gate.owner:
+            self._cancelled_by = gate
+            task.cancel()
+            return None
+        return step()
+
+
+def _create_task(loop: asyncio.AbstractEventLoop, coro: Any, **options: Any) -> asyncio.Task[Any]:
+    context = options.get("context")
+    return asyncio.Task(_Pausable(coro, _gate.get() if context is None else context.get(_gate)), loop=loop, **options)
+
+
+def enable_pausing() -> None:
+    """Make the tasks that the running event loop creates from now on pausable."""
+    loop = asyncio.get_running_loop()
+    if loop.get_task_factory() is None:
+        loop.set_task_factory(_create_task)
+
+
+def can_pause() -> bool:
+    """Return whether a new gate could control the current task. A task has at most one gate."""
+    task = asyncio.current_task()
+    return task is not None and isinstance(task.get_coro(), _Pausable) and _gate.get() is None
+
+
+def get_gate() -> Gate | None:
+    """Return the gate of the current task."""
+    return _gate.get()
+
+
+def ungated_context() -> Context:
+    """Return the context for a new task that serves other work too, and has no side effects of its own."""
+    context = copy_context()
+    context.run(_gate.set, None)
+    return context
+
+
+async def pass_gate() -> None:
+    """Pause now if the gate is closed."""
+    if (gate := _gate.get()) is not None and (gate.revoked or not gate.is_open()):
+        await asyncio.sleep(0)
+
+
+@asynccontextmanager
+async def ungated() -> AsyncIterator[None]:
+    """Postpone a pause until the end of the block, which must not act on a cluster or host."""
+    if _gate.get() is None:
+        yield
+        return
+    token = _gate.set(None)
+    try:
+        yield
+    finally:
+        _gate.reset(token)
+        await pass_gate()
+
+
+@contextmanager
+def limit_pause(limit_s: float) -> Iterator[None]:
+    """Stop the work instead of continuing it, if the block is paused for more than `limit_s`."""
+    gate = _gate.get()
+    limits_s = [] if gate is None else gate.pause_limits_s
+    limits_s.append(limit_s)
+    try:
+        yield
+    finally:
+        limits_s.remove(limit_s)
