@@ -6,7 +6,8 @@ A claim increases the epoch. Each journal write checks the epoch, and before eac
 The owner stops trusting the lease earlier than the row says, so two processes never both believe that they own it.
 
 On a busy machine, a renewal can come later than that. SQLite can be read at any moment, so the owner then reads the row
-instead of its clock, and goes on. With PostgreSQL it stops, and `despite_late_renewals` begins the work again.
+instead of its clock, and goes on. With PostgreSQL, the work pauses (`system.pausing`) until a renewal confirms the same
+epoch. If it cannot pause, it stops, and the runner or `despite_late_renewals` starts it again.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext, suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, TypeVar
@@ -28,10 +29,15 @@ from shardlift.store.giving_way import give_way
 from shardlift.store.tables import cluster
 from shardlift.store.turns import LEASE_COLUMNS, WITH_WORK, due_values, turn_time
 from shardlift.system.clock import Clock
+from shardlift.system.pausing import Gate, can_pause, enable_pausing, pass_gate, ungated_context
 
 _log = structlog.get_logger(__name__)
 # The owner trusts its lease only for this share of the time, because clocks can run at different speeds.
 _TRUSTED = 0.75
+# Work pauses earlier by this share, so that code which has just resumed still passes its `Lease.check`.
+_PAUSE_MARGIN = 0.125
+# The process counts as overloaded for so long after a late renewal.
+_OVERLOADED_S = 30.0
 # While its renewal is late, the owner reads the row this often. Whoever takes such a lease waits until it has done so.
 _LATE_LOOK_S, _TAKEOVER_WAIT_S = 0.1, 0.5
 _RELEASED_S, _CLAIM_POLL_S = 3.0, 0.5
@@ -49,12 +55,14 @@ class Work:
 
     `interrupted`: a process had begun to work on a node. `next_end_s`: when the first lease of another process ends
     unless it is renewed, by the clock's `elapsed_s`. `with_job`: those on which a job is due.
+    `unstarted`: those whose only work is a task in which no sub-step has started.
     """
 
     interrupted: tuple[str, ...]
     others: tuple[str, ...]
     next_end_s: float
     with_job: frozenset[str] = frozenset()
+    unstarted: frozenset[str] = frozenset()
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,7 +83,7 @@ class Lease:
 
     `wait_s`: for how long the former owner may still act. `still_ours`: reads the row, without waiting.
     `lost`: it allows no effect any more. `taken`: the row has shown that it is not ours.
-    `over`: its owner has finished, so a failed renewal stops nobody.
+    `over`: its owner has finished, so a failed renewal stops nobody. `gate`: pauses the work; None if it cannot.
     """
 
     cluster_id: str
@@ -88,6 +96,12 @@ class Lease:
     lost: bool = False
     taken: bool = False
     over: bool = False
+    gate: Gate | None = None
+
+    def may_pause(self) -> bool:
+        """Return whether the work could still continue if the database confirmed the lease now."""
+        late_s = self.clock.elapsed_s() - self.trusted_until_s
+        return self.gate is not None and not self.lost and late_s < self.gate.pause_limit_s
 
     def certain(self) -> bool:
         """Return whether no other process can have the lease now."""
@@ -159,6 +173,17 @@ class Leases:
         self._seen: dict[str, _Sighting] = {}
         self._kept: dict[str, tuple[Lease, asyncio.Task[Any]]] = {}
         self._renewing: asyncio.Task[None] | None = None
+        self._renewed_late_s = -math.inf
+        if database.shared:
+            enable_pausing()
+
+    def is_overloaded(self) -> bool:
+        """Return whether a renewal is late now, or was late recently."""
+        recently = self._clock.elapsed_s() - self._renewed_late_s < _OVERLOADED_S
+        return recently or any(self._is_late(lease) for lease, _ in self._kept.values())
+
+    def _is_late(self, lease: Lease) -> bool:
+        return self._clock.elapsed_s() >= lease.trusted_until_s - self._lease_s * _PAUSE_MARGIN
 
     async def claimable(self) -> tuple[str, ...]:
         """Return the clusters with a free lease and some work to do now."""
@@ -183,6 +208,7 @@ class Leases:
             others=tuple(one for one, begun in free.items() if not begun),
             next_end_s=min(held, default=math.inf) + self._lease_s,
             with_job=frozenset(row.id for row in rows if row.job_due),
+            unstarted=frozenset(row.id for row in rows if row.unstarted and not row.job_due),
         )
 
     async def claim(self, cluster_id: str) -> Lease | None:
@@ -251,11 +277,18 @@ class Leases:
             ours = [row.id for row in rows if row.epoch == epochs[row.id]]
             until = self._clock.now().timestamp() + self._lease_s
             await connection.execute(update(cluster).where(cluster.c.id.in_(ours)).values(lease_until=until))
+        if late := sum(lease.cluster_id in ours and self._is_late(lease) for lease in leases):
+            self._renewed_late_s = self._clock.elapsed_s()
+            _log.warning("leases renewed late", clusters=late)
         for lease in leases:
-            if lease.cluster_id in ours:
-                lease.trusted_until_s = before_s + self._lease_s * _TRUSTED
-            else:
+            if lease.cluster_id not in ours:
                 lease.lost = lease.taken = True
+            elif lease.gate is not None and not lease.may_pause():
+                lease.lost = True
+            else:
+                lease.trusted_until_s = before_s + self._lease_s * _TRUSTED
+            if lease.gate is not None:
+                lease.gate.wake()
 
     async def wait_for(self, cluster_id: str) -> Lease | None:
         """Claim the lease, and wait long enough for that of a killed process to end. None if its holder is alive.
@@ -284,27 +317,30 @@ class Leases:
                 value=cluster_id,
                 remedy="wait until it has finished, then try again",
             )
-        async with self.kept(lease, self._renew_s):
+        async with self.kept(lease, self._renew_s, pause_max_s=STALL_S):
             yield lease
 
     @asynccontextmanager
-    async def kept(self, lease: Lease, renew_s: float) -> AsyncIterator[Lease]:
+    async def kept(self, lease: Lease, renew_s: float, *, pause_max_s: float = math.inf) -> AsyncIterator[Lease]:
         """Renew the lease every `renew_s` while the body runs, and release it at the end.
 
         If the lease is lost, this cancels the body and raises FencedError. Before a body deletes the cluster itself, it
-        must set `over`.
+        must set `over`. `pause_max_s`: how long a paused body waits for the database.
         """
         body = asyncio.current_task()
         assert body is not None, "a coroutine runs in a task"
         self._kept[lease.cluster_id] = lease, body
         lease.still_ours = partial(self._still_ours, lease)
+        lease.gate = self._create_gate(lease, body)
         if self._renewing is None:
-            self._renewing = asyncio.create_task(self._renew_kept(renew_s))
-        watching = asyncio.create_task(self._watch(lease, body))
+            self._renewing = asyncio.create_task(self._renew_kept(renew_s), context=ungated_context())
+        watching = asyncio.create_task(self._watch(lease, body, pause_max_s), context=ungated_context())
         try:
-            if lease.wait_s:
-                await self._clock.sleep(lease.wait_s)
-            yield lease
+            with nullcontext() if lease.gate is None else lease.gate.applied():
+                if lease.wait_s:
+                    await self._clock.sleep(lease.wait_s)
+                await pass_gate()  # the claim itself may have been slow
+                yield lease
         except asyncio.CancelledError:
             if not lease.lost or body.uncancel():  # somebody else has ended the body
                 raise
@@ -313,17 +349,30 @@ class Leases:
         finally:
             lease.over = True
             watching.cancel()
+            if lease.gate is not None:
+                lease.gate.wake()
             await self._end(lease)
         raise lease.error()  # only the release has shown whether the lease was taken
+
+    def _create_gate(self, lease: Lease, body: asyncio.Task[Any]) -> Gate | None:
+        if not self._database.shared or not can_pause():
+            return None
+        return Gate(
+            is_open=lambda: lease.over or not (lease.lost or self._is_late(lease)),
+            is_lost=lambda: lease.lost,
+            give_up=partial(self._stop, lease, body),
+        )
 
     def _still_ours(self, lease: Lease) -> bool:
         values = {"id": lease.cluster_id, "epoch": lease.epoch, "owner": lease.owner}
         return bool(self._database.peek(_STILL_OURS, values))
 
-    async def _watch(self, lease: Lease, body: asyncio.Task[Any]) -> None:
-        """End the body as soon as its lease is in doubt, also while a renewal hangs."""
-        while lease.certain():
+    async def _watch(self, lease: Lease, body: asyncio.Task[Any], pause_max_s: float) -> None:
+        """End the body as soon as its lease is in doubt, also while a renewal hangs, unless it can stay paused."""
+        paused_s = 0.0  # counts polls, and so excludes a suspension of the whole process
+        while lease.certain() or (lease.may_pause() and paused_s < pause_max_s):
             left_s = lease.trusted_until_s - self._clock.elapsed_s()
+            paused_s = 0.0 if left_s > 0 else paused_s + _LATE_LOOK_S
             await asyncio.sleep(min(max(left_s, _LATE_LOOK_S), self._lease_s))
         self._stop(lease, body)
 
@@ -339,8 +388,11 @@ class Leases:
 
     async def _renew_kept(self, renew_s: float) -> None:
         """Renew all leases that are kept. The bodies of lost ones end."""
+        begun_s = self._clock.elapsed_s()
         while True:
-            await self._clock.sleep(renew_s)
+            # After a slow renewal, the next one is due immediately.
+            await self._clock.sleep(max(begun_s + renew_s - self._clock.elapsed_s(), 0))
+            begun_s = self._clock.elapsed_s()
             kept = [lease for lease, _ in self._kept.values()]
             try:
                 await self.renew(*kept)
@@ -356,6 +408,8 @@ class Leases:
             lease.lost = lease.over = True
             self._forget(lease)
             body.cancel()
+            if lease.gate is not None:
+                lease.gate.revoke()
 
     def _forget(self, lease: Lease) -> None:
         if self._kept.get(lease.cluster_id, (None,))[0] is lease:

@@ -23,6 +23,8 @@ from shardlift.errors import BusyError, UsageError
 from shardlift.store import schema
 from shardlift.store.database import STALL_S, Database, StalledError, StoreError
 from shardlift.store.tables import audit_chain, metadata
+from shardlift.system.deadlines import active_timeout
+from shardlift.system.pausing import ungated
 
 _log = structlog.get_logger(__name__)
 
@@ -135,7 +137,10 @@ class _Cursor(psycopg.AsyncCursor[Any]):
 
 
 class PostgresqlDatabase(Database):
-    """A database that all processes reach by TCP. Each commit notifies the others (LISTEN/NOTIFY)."""
+    """A database that all processes reach by TCP. Each commit notifies the others (LISTEN/NOTIFY).
+
+    A transaction is never paused (`ungated`), because its locks and its connection could block the lease renewal.
+    """
 
     shared = True
 
@@ -160,23 +165,25 @@ class PostgresqlDatabase(Database):
     async def read(self, *, urgent: bool = False, limit_s: float | None = None) -> AsyncIterator[AsyncConnection]:
         with _StoreErrors():
             reader = self._urgent_reader if urgent else self._reader
-            async with asyncio.timeout(limit_s or _ANSWER_S), reader.connect() as connection:
+            async with ungated(), active_timeout(limit_s or _ANSWER_S), reader.connect() as connection:
                 yield connection
 
     @asynccontextmanager
     async def write(self, *, alone: bool = True, urgent: bool = False) -> AsyncIterator[AsyncConnection]:
-        with _StoreErrors():
-            engine = self._urgent if urgent else self._engine
-            async with asyncio.timeout(STALL_S if alone else _ANSWER_S), engine.begin() as connection:
-                await connection.exec_driver_sql(_WRITE if alone else _WRITE_ROWS, (self._name,))
-                yield connection
-        self._mark += 1
-        await self._wake()
+        engine = self._urgent if urgent else self._engine
+        async with ungated():
+            with _StoreErrors():
+                async with active_timeout(STALL_S if alone else _ANSWER_S), engine.begin() as connection:
+                    await connection.exec_driver_sql(_WRITE if alone else _WRITE_ROWS, (self._name,))
+                    yield connection
+            self._mark += 1
+            await self._wake()
 
     async def wait_change(self, seen: int | None, timeout_s: float) -> int:
-        if not self._hears:
-            await asyncio.sleep(min(_DEAF_S, timeout_s))
-        return await super().wait_change(seen, timeout_s)
+        async with ungated():
+            if not self._hears:
+                await asyncio.sleep(min(_DEAF_S, timeout_s))
+            return await super().wait_change(seen, timeout_s)
 
     def mark(self) -> int:
         """Return the number of changes that we know of. While we cannot hear of others, each call counts as one."""

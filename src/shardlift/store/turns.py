@@ -8,7 +8,7 @@ from typing import Any
 
 from sqlalchemy import Boolean, Float, Integer, Select, Subquery, bindparam, case, func, or_, select
 
-from shardlift.store.tables import UtcTime, cluster, job, setting_change, task
+from shardlift.store.tables import UtcTime, cluster, job, setting_change, step, task
 
 # The kind of a row in the undo log that describes a spare node: its name, and the whole node as JSON.
 SPARE = "spare"
@@ -117,9 +117,13 @@ def _with_work() -> Select[Any]:
         .where(~KEEPS_CANARY_OUT)
         .exists()
     )
+    started = select(step.c.task_id).where(step.c.task_id == task.c.id, step.c.begin.is_not(None))
+    # A rollback or a rejection belongs to its upgrade, which has started.
+    is_new = task.c.kind.not_in(("ROLLING_BACK", "REJECTING")) & ~started.correlate(task).exists()
+    unstarted = select(task.c.id).where(task.c.id == TURNS.c.task_id, is_new).exists()
     its_turn, due = TURNS.c.place <= bindparam("project_max", type_=Integer), cluster.c.id.in_(DUE_JOBS)
     return (
-        select(*LEASE_COLUMNS, TURNS.c.begun, due.label("job_due"))
+        select(*LEASE_COLUMNS, TURNS.c.begun, due.label("job_due"), unstarted.label("unstarted"))
         .join(TURNS, TURNS.c.cluster_id == cluster.c.id, isouter=True)
         .where(or_(its_turn, TURNS.c.begun, ~unfinished & left, due))
         .order_by(TURNS.c.place.nulls_first(), cluster.c.id)

@@ -25,10 +25,11 @@ from shardlift.execution.task_run import NewExecutorNeededError, TaskRun
 from shardlift.execution.undo_log import UndoLog
 from shardlift.model import Cluster, Task, TaskKind, TaskStatus, Wait, WaitKind
 from shardlift.model.job import JobKind
+from shardlift.store.database import StalledError
 from shardlift.store.encryption import Encryption, EncryptionError
 from shardlift.store.hooks import HookStore
 from shardlift.store.journal import Journal
-from shardlift.store.leases import LateRenewalError, Lease, Leases
+from shardlift.store.leases import LateRenewalError, Lease, Leases, Work
 from shardlift.store.store import Store
 from shardlift.store.way_back import WayBackJournal
 from shardlift.system.clock import Clock
@@ -79,6 +80,7 @@ class Runner:
         self._back_off_s: dict[str, float] = {}
         self._left_out: dict[str, str] = {}
         self._only_leftovers: set[str] = set()
+        self._postponed = frozenset[str]()
         self._unreachable = UnreachableClusters(self.clock)
         self._hooks = HookStore(self.store.database, Encryption(self.settings.master_key_path))
 
@@ -110,7 +112,8 @@ class Runner:
         for one in self._only_leftovers.intersection(work.interrupted):  # a rollback or a retry ends that trouble
             self._not_before_s.pop(one, None)
         interrupted = [one for one in work.interrupted if self._may_begin(one)]
-        others = [one for one in work.others if self._may_begin(one)]
+        postponed = self._postpone(work)
+        others = [one for one in work.others if self._may_begin(one) and one not in postponed]
         if self.store.database.shared:  # other processes look at the same moment, and get some too
             random.shuffle(interrupted)
             chosen = random.sample(range(len(others)), -(-len(others) // 2))
@@ -119,6 +122,15 @@ class Runner:
         room = max(self.settings.clusters_max - len(self._drives) - len(interrupted), 0)
         await self._begin([*interrupted, *others[:room]], work.with_job)
         return work.next_end_s
+
+    def _postpone(self, work: Work) -> frozenset[str]:
+        """Return the clusters whose tasks must not start now, because they would delay the renewals further."""
+        overloaded = self._drives and self.leases.is_overloaded()
+        postponed = work.unstarted.intersection(work.others if overloaded else ())
+        if postponed and not self._postponed:
+            _log.warning("lease renewals are late, postponing tasks that have not started", tasks=len(postponed))
+        self._postponed = postponed
+        return postponed
 
     async def _begin(self, cluster_ids: list[str], with_job: frozenset[str]) -> None:
         """Lease the clusters, a few at once. The work on all of them begins afterwards, so that it delays no lease."""
@@ -158,13 +170,15 @@ class Runner:
                 )
         except ShardliftError as error:
             _log.warning("work on the cluster stopped, trying again later", cluster=cluster_id, error=error.message)
+            if isinstance(error, StalledError):  # an overload must not postpone started work for longer and longer
+                self._back_off_s.pop(cluster_id, None)
             self._back_off(cluster_id)
         except Exception:  # noqa: BLE001  (an unknown error of one cluster must not make this one busy for ever)
             _log.exception("work on the cluster failed, trying again later", cluster=cluster_id)
             self._back_off(cluster_id)
 
     async def _hold(self, lease: Lease | None, begin: asyncio.Event, jobs: Jobs | None) -> None:
-        """Work under the lease. If only a late renewal has stopped the work, take the lease again, and go on."""
+        """Work under the lease. If a late renewal has stopped work that could not pause, start it again."""
         while lease is not None:
             try:
                 async with self.leases.kept(lease, self.settings.cluster_lease_renew_s):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Collection
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
 from dataclasses import dataclass, field, replace
 from typing import Any
 
@@ -19,7 +19,9 @@ from shardlift.service.service import Service
 from shardlift.simulator.backend import SimBackend
 from shardlift.simulator.driver import SimDriver
 from shardlift.store.database import Database
-from shardlift.store.leases import Lease, Leases
+from shardlift.store.leases import LateRenewalError, Lease, Leases
+from shardlift.system.pausing import limit_pause
+from shardlift.trials.time import VirtualLoop
 from tests.support.clusters.worlds import NEW, OLD, Lab, once
 
 pytestmark = pytest.mark.databases
@@ -128,20 +130,16 @@ async def slow(machine: Machine) -> Machine:
     return replace(machine, lab=replace(lab, service=service))
 
 
-def attempts(machine: Machine) -> int:
-    """The holder can ask SQLite at any moment. With PostgreSQL, it stops while it is in doubt, and begins again."""
-    return 2 if machine.lab.service.store.database.shared else 1
-
-
 async def test_an_upgrade_is_accepted(slow: Machine) -> None:
-    task = await slow.lab.submit()
+    task = await asyncio.create_task(slow.lab.submit())
     assert task.status is TaskStatus.RUNNING
-    assert slow.calls == ["prepare"] * attempts(slow) + ["done"]
+    assert slow.calls == ["prepare", "done"]
     assert (await slow.lab.service.tasks(slow.lab.cluster.id)).total == 1
 
 
 async def test_a_deletion_ends(slow: Machine) -> None:
-    await slow.lab.service._maker.delete(slow.lab.cluster)
+    await asyncio.create_task(slow.lab.service._maker.delete(slow.lab.cluster))
+    assert slow.calls.count("delete") == len(slow.lab.cluster.nodes)
     assert (await slow.lab.service.clusters()).total == 0
 
 
@@ -156,16 +154,30 @@ async def test_a_request_whose_lease_was_taken_stops_with_a_remedy_and_leaves_th
     assert (await slow.lab.service.tasks(slow.lab.cluster.id)).total == 0
 
 
-@pytest.mark.sqlite
 async def test_a_task_repeats_no_sub_step(machine: Machine) -> None:
     task = await machine.lab.submit()
     await machine.lab.finish(task, once(Event("begun", task.total[0], 6), machine.database.stall))
     assert {step.attempts for step in (await machine.lab.task(task)).steps} == {1}
 
 
-async def test_a_task_ends_before_the_runner_says_that_it_has_finished(machine: Machine) -> None:
-    task = await machine.lab.submit()
-    await machine.lab.finish(task, once(Event("begun", task.total[0], 6), machine.database.stall))
+async def test_a_suspended_task_repeats_no_sub_step(machine: Machine) -> None:
+    task, loop = await machine.lab.submit(), asyncio.get_running_loop()
+    assert isinstance(loop, VirtualLoop)
+    await machine.lab.finish(task, once(Event("begun", task.total[0], 10), lambda: loop.call_soon(loop.suspend, 300)))
+    assert {step.attempts for step in (await machine.lab.task(task)).steps} == {1}
+
+
+async def test_a_task_has_no_effect_after_another_process_took_its_lease(machine: Machine) -> None:
+    lab, effects, stalled = machine.lab, list[object](), asyncio.Event()
+    task = await lab.submit()
+    async with lab.driven(once(Event("begun", task.total[0], 10), stalled.set)) as driving:
+        await stalled.wait()
+        machine.database.stall()
+        async with machine.other.kept(await machine.take(), 2):
+            lab.fault = lambda *effect: effects.append(effect)
+            assert (await driving).status is TaskStatus.RUNNING
+            await asyncio.sleep(WORK_S)
+    assert effects == []
 
 
 @pytest.mark.sqlite
@@ -196,7 +208,7 @@ async def test_work_that_never_checks_has_ended_before_the_next_holder_begins(ma
     async def lead() -> None:
         async with machine.held():
             machine.database.stall()
-            await act("first")
+            await asyncio.gather(act("first"), act("first"))
 
     leading = asyncio.create_task(lead())
     await asyncio.sleep(1)
@@ -204,3 +216,16 @@ async def test_work_that_never_checks_has_ended_before_the_next_holder_begins(ma
     with pytest.raises(FencedError):
         await leading
     assert acts == sorted(acts)
+
+
+@pytest.mark.parametrize("limit_s", [0, 5, 60])
+async def test_work_that_may_not_pause_for_so_long_stops(machine: Machine, limit_s: float) -> None:
+    async def work() -> None:
+        async with machine.held():
+            machine.database.stall()
+            with limit_pause(limit_s):
+                await asyncio.sleep(WORK_S)
+
+    stops = machine.lab.service.store.database.shared and limit_s < STALL_S - LEASE_S
+    with pytest.raises(LateRenewalError) if stops else nullcontext():
+        await asyncio.create_task(work())

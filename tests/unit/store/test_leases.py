@@ -69,11 +69,17 @@ async def test_work_ends_with_its_lease_although_the_database_does_not_answer(la
     lease = await leases.claim(lab.cluster.id)
     assert lease is not None
 
-    begun_s = clock.elapsed_s()
+    acted_s = [clock.elapsed_s()]
+
+    async def work() -> None:
+        async with leases.kept(lease, 2, pause_max_s=30):
+            for _ in range(600):
+                await lab.clock.sleep(0.1)
+                acted_s.append(clock.elapsed_s())
+
     with pytest.raises(FencedError, match="lost the lease"):
-        async with leases.kept(lease, 2):
-            await lab.clock.sleep(60)
-    assert clock.elapsed_s() - begun_s < LEASE_S
+        await asyncio.create_task(work())
+    assert acted_s[-1] - acted_s[0] < LEASE_S
 
 
 async def test_another_process_takes_an_expired_lease(lab: Lab) -> None:

@@ -1,0 +1,69 @@
+"""While its lease renewals are late, a process starts no new tasks, but continues those that have started."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from dataclasses import replace
+from uuid import uuid4
+
+import pytest
+
+from shardlift.background.loops import Loops, running
+from shardlift.model import Policy, Task, TaskKind, Wait, WaitKind
+from shardlift.store.journal import Journal
+from shardlift.store.leases import Lease, Leases
+from tests.support.clusters.worlds import Lab, make_cluster
+
+pytestmark = [pytest.mark.databases, pytest.mark.lab(cluster_lease_s=8, cluster_lease_renew_s=2)]
+
+VIRTUAL_TIME = True
+
+
+class SlowLeases(Leases):
+    """Records the clusters that the runner tries to lease, and leases only the one that is simulated."""
+
+    def __init__(self, lab: Lab) -> None:
+        super().__init__(lab.service.store.database, lab.clock, "slow", 8)
+        self.simulated = lab.cluster.id
+        self.wanted: set[str] = set()
+        self.delay_s = 0.0
+
+    async def claim_all(self, cluster_ids: Sequence[str]) -> list[Lease]:
+        self.wanted.update(cluster_ids)
+        return await super().claim_all([one for one in cluster_ids if one == self.simulated])
+
+    async def renew(self, *leases: Lease) -> None:
+        await asyncio.sleep(self.delay_s)
+        await super().renew(*leases)
+
+
+async def add_task(lab: Lab, model: Task, kind: TaskKind = TaskKind.UPGRADING, *, started: bool = False) -> str:
+    """Store a task that waits for a process, and return its new cluster's id. A started one is between two nodes."""
+    cluster = make_cluster(lab.cluster.project_id, 3, ("zone-a",), f"other-{uuid4().hex[:8]}")
+    cluster = replace(cluster, nodes=tuple(replace(node, address=node.name) for node in cluster.nodes))
+    task = replace(model, id=str(uuid4()), cluster_id=cluster.id, kind=kind)
+    await lab.service.store.add_cluster(cluster)
+    await lab.service.store.add_task(task)
+    if started:
+        async with lab.service.leases.held(cluster.id) as lease:
+            journal = Journal(lab.service.store.database, lease)
+            await journal.begin_step(task.id, task.total[0], 0, lab.clock.now())
+            await journal.rest(task.id, Wait(WaitKind.WINDOW, "its window", until=lab.clock.now()), pause=False)
+    return cluster.id
+
+
+async def test_only_tasks_that_have_not_started_are_postponed(lab: Lab) -> None:
+    task, leases = await lab.submit(policy=Policy(by_hand=True)), SlowLeases(lab)
+    async with running(lab.service, replace(lab.runner(), leases=leases), Loops.RUNNER):
+        await lab.until_blocked(task, "you: on")
+        leases.delay_s = 6
+        await asyncio.sleep(10)
+        new = await add_task(lab, task)
+        continued = {await add_task(lab, task, started=True), await add_task(lab, task, TaskKind.ROLLING_BACK)}
+        await asyncio.sleep(60)
+        assert leases.wanted == {lab.cluster.id, *continued}
+        leases.delay_s = 0
+        await asyncio.sleep(90)
+        assert new in leases.wanted
+    assert max(step.attempts for step in (await lab.task(task)).steps) == 1
