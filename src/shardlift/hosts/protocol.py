@@ -29,6 +29,7 @@ from shardlift.model import (
 )
 from shardlift.model.comparison import Reply, Request, Room
 from shardlift.system.program import Ended
+from shardlift.text.log_cause import find_cause
 
 
 class HostUnreachableError(DriverError):
@@ -175,6 +176,10 @@ class Hosts(ABC):
     @abstractmethod
     async def log_tail(self, node: Node, lines: int = 40) -> tuple[str, ...]:
         """Return the last lines that the engine has logged or printed, oldest first. May be empty."""
+
+    async def explain_exit(self, node: Node) -> str:
+        """Return why the engine's last start failed, as one line without passwords. Empty if nothing records it."""
+        return find_cause(await self.log_tail(node))
 
     @abstractmethod
     async def prepare(self, image: Image) -> None:

@@ -267,6 +267,9 @@ class SimDriver(Machines, Provisioner, Keeper):
     async def log_tail(self, node: Node, lines: int = 40) -> tuple[str, ...]:
         return tuple(self._node(node).log[-lines:])
 
+    async def explain_exit(self, node: Node) -> str:
+        return "".join(await self.log_tail(node, 1))  # each failed start logs one line
+
     async def snapshot_folder(self, node: Node) -> str:
         return f"/simulated/{node.cluster_id}/snapshots"
 

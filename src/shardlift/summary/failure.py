@@ -36,6 +36,6 @@ def log_of(row: StepRow) -> tuple[str, ...]:
 
 def around_cause(row: StepRow) -> tuple[str, ...]:
     """Return a few lines of the engine's log: those around the cause, or else its end."""
-    log, whole = log_of(row), whole_cause(row)
-    hit = next((at for at in reversed(range(len(log))) if whole in log[at]), len(log))
+    log, first = log_of(row), whole_cause(row).partition("; ")[0].partition(" (")[0]  # a cause can join several lines
+    hit = next((at for at in reversed(range(len(log))) if first in log[at]), len(log))
     return log[max(min(hit, len(log) - _LOG_LINES + 2) - 2, 0) :][:_LOG_LINES]

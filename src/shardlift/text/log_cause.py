@@ -1,35 +1,145 @@
-"""Which line of an engine's log says why it ended. Pure."""
+"""Finds why a process failed to start, from how it exited and from what it printed. Pure.
+
+The position of a line and the structure of the output decide, so a message that nobody has seen before is found too.
+The patterns of wordings only remove noise.
+"""
 
 from __future__ import annotations
 
 import re
+import signal
 from collections.abc import Sequence
+from dataclasses import dataclass
 
-_LENGTH_MAX = 300
-_CALL = re.compile(r"\s+(at |\.\.\. )")  # the rest of a stack trace
-_HARMLESS = re.compile(r"\]?\[(INFO|DEBUG|TRACE|WARN) *\]|^(WARNING|warning):")
-_OPTION = re.compile(r"Unrecognized VM option '([\w+-]+)")
-# The first pattern that fits some line counts.
-_CAUSES = (
-    re.compile(
-        r"((?:Unrecognized|Improperly specified) (?:VM )?option.*)"
-    ),  # Java goes on with errors that say nothing
-    re.compile(r"^\s*Caused by: (.+)"),
-    re.compile(r"^(?:[\w.$]+Exception: )*([\w.$]+(?:Exception|Error): .+)"),
-    re.compile(r"^(.*(?:ERROR|[Ee]rror|fatal).*)"),
+from shardlift.text.log_entries import CAUSED_BY, Entry, split_entries
+from shardlift.text.log_secrets import mask_passwords
+from shardlift.text.printed import printable
+
+_LENGTH_MAX, _LINE_MAX, _PLAIN_LINES = 400, 2000, 3
+_SHELL_SIGNAL = 128  # a shell, a launcher and Docker report a signal as this plus its number
+_SIGNALS = {int(one): one.name for one in signal.Signals}
+# What the JVM and the launchers print before every start, or after every failure.
+_NOISE = re.compile(
+    r"(?i)warning:|[\w -]{1,40} VM warning: (?:Option|Ignoring)|NOTE: Picked up|Picked up \w{1,40}:|SLF4J"
+    r"|Error: Could not create the Java|Error: A fatal exception|For complete error details|See logs for more"
+    r"|ERROR: \w{1,20} (?:did not exit normally|died while starting|exited unexpectedly)|(?:output|error):$"
+    r"|\w{3} \d\d, \d{4} [\d:]{7,8} [AP]M "
 )
+_EXCEPTION = re.compile(r'(?:Exception in thread "[^"]{0,200}" )?((?:[\w$]{1,80}\.){1,20}[\w$]{1,80}(?:: .*|$))')
+_CLASS = re.compile(r"(?:[\w$]{1,80}\.){1,20}[\w$]{1,80}(?:: |$)")
+_PROBLEM = re.compile(r"(?i)error|fatal|fail|could not|cannot|unable|invalid|unrecognized|denied|no such|not found")
+_OPTION = re.compile(r"Unrecognized VM option '([\w+-]+)")
+
+
+@dataclass(frozen=True, slots=True)
+class Exit:
+    """How a process ended. `status` is as a shell reports it, and None if it is unknown."""
+
+    status: int | None = None
+    out_of_memory: bool = False
+
+    @classmethod
+    def by_signal(cls, number: int, *, out_of_memory: bool = False) -> Exit:
+        return cls(_SHELL_SIGNAL + number, out_of_memory)
+
+    @property
+    def signal_name(self) -> str:
+        return _SIGNALS.get((self.status or 0) - _SHELL_SIGNAL, "")
+
+
+def explain_exit(ended: Exit, *outputs: Sequence[str]) -> str:
+    """Return why the process ended, or an empty text if nothing is known.
+
+    `outputs` must be of this start only. The first one with a cause counts. A kill outranks them, because a healthy
+    start logs errors too.
+    """
+    if ended.out_of_memory:
+        return "the kernel's OOM killer killed the process because it ran out of memory"
+    if crash := next(filter(None, map(_find_crash, outputs)), ""):
+        return shorten(crash)
+    if ended.signal_name:
+        guess = ", possibly by the kernel's OOM killer" if ended.signal_name == "SIGKILL" else ""
+        return f"the process was killed with {ended.signal_name}{guess}"
+    if cause := next(filter(None, map(find_cause, outputs)), ""):
+        return cause
+    return "" if ended.status is None else f"the process exited with code {ended.status}, and logged no error"
+
+
+def find_cause(log: Sequence[str]) -> str:
+    """Return the last error in the log, or an empty text. Plain lines count only if no log record follows them."""
+    if crash := _find_crash(log):
+        return shorten(crash)
+    is_last = True
+    for entry in reversed(split_entries(log)):
+        if entry.is_error or not entry.level:
+            lines = _remove_noise(entry.lines)
+            if lines and (is_last or entry.is_error or entry.has_trace):
+                return shorten(_describe(entry, lines))
+        is_last = is_last and not entry.level
+    return ""
 
 
 def cause_in(log: Sequence[str]) -> str:
-    """Return the innermost exception or the last error, after a colon. Empty if no line says a cause."""
-    lines = [line for line in log if not _CALL.match(line) and not _HARMLESS.search(line)]
-    for pattern in _CAUSES:
-        found = [match[1].strip() for line in lines if (match := pattern.search(line)) is not None]
-        if found:
-            return f": {found[-1][:_LENGTH_MAX]}"
-    return ""
+    """Return the cause after a colon, or an empty text."""
+    return f": {cause}" if (cause := find_cause(log)) else ""
+
+
+def shorten(cause: str) -> str:
+    """Return text from a log as one short line that is safe to print."""
+    return printable(" ".join(mask_passwords(cause[:_LINE_MAX]).split()))[:_LENGTH_MAX]
 
 
 def refused_option(line: str) -> str:
     """Return the option of Java that this line of a log refuses, or an empty text."""
     return found[1] if (found := _OPTION.search(line)) else ""
+
+
+def _find_crash(log: Sequence[str]) -> str:
+    """Return the summary of the JVM's crash report, which it prints, and also writes to hs_err_pid*.log."""
+    starts = [at for at, line in enumerate(log) if line.strip() == "#" and (at == 0 or not log[at - 1].startswith("#"))]
+    lines = [line.strip("# ") for line in log[starts[-1] :] if line.startswith("#")] if starts else []
+    return " ".join([line for line in lines if line][:2])
+
+
+def _remove_noise(lines: Sequence[str]) -> list[str]:
+    """Also remove the excerpt above a caret: a parser quotes a line of a file there, which may hold a password."""
+    stripped = [line[:_LINE_MAX].strip() for line in lines]
+    pairs = zip(stripped, [*stripped[1:], ""], strict=False)
+    return [mask_passwords(line) for line, below in pairs if "^" not in {line, below} and not _NOISE.match(line)]
+
+
+def _describe(entry: Entry, lines: Sequence[str]) -> str:
+    """Return the innermost exception, followed by what the outer ones add. Without any, return the message."""
+    chain: list[list[str]] = []
+    for line in lines:
+        if line.startswith(CAUSED_BY):
+            chain.append([line.partition(": ")[2]])
+        elif not chain and (found := _EXCEPTION.match(line)):
+            chain.append([found[1]])
+        elif chain:
+            chain[-1].append(line)
+    if not chain:
+        return _join(lines if entry.level else _select_last(lines))
+    *outer, inner = map(_join, chain)
+    messages = dict.fromkeys(_remove_classes(one) for one in outer)
+    context = [one for one in messages if one and one not in inner and not inner.endswith(_remove_classes(one))]
+    context = [one.removesuffix(inner).rstrip(": ") for one in context]
+    return f"{inner} ({': '.join(context)})" if context else inner
+
+
+def _select_last(lines: Sequence[str]) -> Sequence[str]:
+    """Return the last plain lines. If one of them reads like an error, omit the progress messages before it."""
+    last = lines[-_PLAIN_LINES:]
+    return last[next((at for at, line in enumerate(last) if _PROBLEM.search(line)), 0) :]
+
+
+def _remove_classes(exception: str) -> str:
+    at = 0
+    while found := _CLASS.match(exception, at):
+        at = found.end()
+    return exception[at:]
+
+
+def _join(lines: Sequence[str]) -> str:
+    *first, last = dict.fromkeys(lines)
+    return " ".join((*(line if line.endswith((":", ";", ".")) else f"{line};" for line in first), last))

@@ -278,6 +278,16 @@ async def test_the_log_has_the_output_of_an_engine_that_fails_at_once() -> None:
         assert await host.driver.process(host.node) is None
 
 
+async def test_the_cause_of_an_exit_is_that_of_the_last_start() -> None:
+    first = "echo 'java.lang.IllegalStateException: no room'; exit 1"
+    async with host_with(f"#!/bin/sh\ntest -e ran || {{ touch ran; {first}; }}\nkill -s KILL $$\n") as host:
+        for cause in ("IllegalStateException: no room", "killed with SIGKILL"):
+            await host.driver.start(host.node)
+            while not (host.root / "run/exit-status").read_text():  # noqa: ASYNC110 - another process writes it
+                await asyncio.sleep(0.02)
+            assert cause in await host.driver.explain_exit(host.node)
+
+
 async def test_delete_leaves_no_process_and_no_file() -> None:
     async with host_with() as host:
         seen = await host.driver.start(host.node)

@@ -1,39 +1,105 @@
-"""A failed start names its cause, and not only where to read it."""
+"""The cause of a failed start is found by the structure of the output, and is safe to print.
+
+`tests/unit/hosts/test_failed_starts.py` has the recorded output of real engines.
+"""
 
 from __future__ import annotations
 
+import json
+
 import pytest
 
-from shardlift.text.log_cause import cause_in
+from shardlift.text.log_cause import Exit, explain_exit, find_cause
+from shardlift.text.log_secrets import mask_passwords
 
-BOOT = "[2026-01-02T03:04:05,678][ERROR][o.o.b.OpenSearch] [a] uncaught exception in thread [main]"
+JVM_GAVE_UP = (
+    "Error: Could not create the Java Virtual Machine.\nError: A fatal exception has occurred. Program will exit."
+)
+HEAP = "Initial heap size set to a larger value than the maximum heap size"
+INFO = "[2026-01-02T03:04:05,700][INFO ][o.o.n.Node               ] [a] initialized"
+HARMLESS_ERROR = "[2026-01-02T03:04:05,678][ERROR][o.o.s.a.s.SinkProvider   ] [a] no audit endpoint"
+HARMLESS_TRACE = (
+    "[2026-01-02T03:04:05,678][WARN ][o.o.b.Natives] [a] no JNA\njava.lang.LinkageError: x\n\tat a.B.c(B.java:1)"
+)
 
 
 @pytest.mark.parametrize(
-    ("log", "cause"),
+    ("output", "cause"),
     [
+        # As Java 21 prints them.
+        (f"Unrecognized option: --foo\n{JVM_GAVE_UP}", "Unrecognized option: --foo"),
         (
-            [
-                BOOT,
-                "org.opensearch.StartupException: java.lang.IllegalArgumentException: unknown setting [path.dta]",
-                "\tat org.opensearch.bootstrap.OpenSearch.init(OpenSearch.java:185)",
-                "\t... 6 more",
-                "[2026-01-02T03:04:05,700][INFO ][o.o.n.Node] [a] closed",
-            ],
-            ": java.lang.IllegalArgumentException: unknown setting [path.dta]",
+            f"\nThe Java thread stack size specified is too small. Specify at least 136k\n{JVM_GAVE_UP}",
+            "The Java thread stack size specified is too small. Specify at least 136k",
         ),
         (
-            [
-                "java.lang.IllegalStateException: x",
-                "Caused by: java.io.IOException: failed to obtain lock on /data",
-                " at a",
-            ],
-            ": java.io.IOException: failed to obtain lock on /data",
+            f"Error occurred during initialization of VM\n{HEAP}",
+            f"Error occurred during initialization of VM; {HEAP}",
         ),
-        (["Error: Could not create the Java Virtual Machine."], ": Error: Could not create the Java Virtual Machine."),
-        (["[2026-01-02T03:04:05,700][INFO ][o.o.n.Node] [a] starting without errors", ""], ""),
-        ([], ""),
+        (
+            "Error occurred during initialization of boot layer\njava.lang.module.FindException: Module nope not found",
+            "java.lang.module.FindException: Module nope not found",
+        ),
+        # Wordings that no list has.
+        (f"{HARMLESS_ERROR}\n{INFO}\nder Datenträger ist voll", "der Datenträger ist voll"),
+        (
+            "Enabling a plugin\n./entrypoint: line 3: /data/x: Permission denied",
+            "./entrypoint: line 3: /data/x: Permission denied",
+        ),
+        (f"com.acme.TokenException: expired\n\tat com.acme.A.b(A.java:1)\n{INFO}", "com.acme.TokenException: expired"),
+        (
+            "a.Outer: a.Middle: no data\n\tat a.B.c(B:1)\nCaused by: a.Middle: no data\nCaused by: a.Inner: locked",
+            "a.Inner: locked (no data)",
+        ),
+        (f"Enabling a plugin\n{HARMLESS_TRACE}\n{INFO}", ""),
+        (HARMLESS_TRACE, ""),
+        ("", ""),
     ],
 )
-def test_the_line_that_says_why(log: list[str], cause: str) -> None:
-    assert cause_in(log) == cause
+def test_the_last_error_is_the_cause(output: str, cause: str) -> None:
+    assert find_cause(output.splitlines()) == cause
+
+
+@pytest.mark.parametrize(
+    "fatal",
+    [
+        json.dumps({"type": "log", "tags": ["fatal", "root"], "message": "Error: bad hosts\n    at run (/a.js:1:2)"}),
+        json.dumps({"log": {"level": "FATAL", "logger": "root"}, "message": "Error: bad hosts"}),
+        "[2026-01-02T03:04:05.856+00:00][FATAL][root] Error: bad hosts",
+        "\x1b[31mError: bad hosts\x1b[39m\n    at Object.openSync (fs.js:443:3)",
+    ],
+)
+def test_dashboards_and_kibana_have_their_own_layouts(fatal: str) -> None:
+    info = json.dumps({"type": "log", "tags": ["info", "plugins-system"], "message": "Stopping, with 0 errors"})
+    assert find_cause([info, *fatal.splitlines(), info]) == "Error: bad hosts"
+
+
+@pytest.mark.parametrize(
+    ("ended", "words"),
+    [(Exit(137, out_of_memory=True), "ran out of memory"), (Exit(137), "SIGKILL"), (Exit.by_signal(15), "SIGTERM")],
+)
+def test_a_kill_outranks_an_error_that_the_engine_survived(ended: Exit, words: str) -> None:
+    assert words in explain_exit(ended, [HARMLESS_ERROR, INFO])
+
+
+def test_a_silent_exit_is_reported_with_its_code() -> None:
+    assert "code 78" in explain_exit(Exit(78), [INFO])
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "Unrecognized option: -Djavax.net.ssl.trustStorePassword=hunter2",
+        "    bind_password: 'my hunter2'",
+        '{"message": "near\\n  s3.client.default.secret_key: hunter2\\n"}',
+        "cannot reach https://admin:hunter2@search:9200",
+    ],
+)
+def test_passwords_are_hidden(line: str) -> None:
+    assert "hunter2" not in mask_passwords(line) + find_cause([line])
+
+
+def test_a_cause_is_one_short_printable_line() -> None:
+    cause = find_cause(["a.B: \x1b]0;title\x07\u202e" + "x" * 100_000, "{" * 100_000, '{"message": {"a": 1'])
+    assert cause.isprintable()
+    assert len(cause) <= 400

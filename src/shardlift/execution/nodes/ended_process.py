@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
+from shardlift.errors import DriverError
 from shardlift.execution.context import StepContext, StepFailedError
 from shardlift.model import Node
-from shardlift.text.log_cause import cause_in, refused_option
+from shardlift.text.log_cause import refused_option
 
 
 async def engine_ended(ctx: StepContext, node: Node, what: str, *, remedy: str, **evidence: object) -> StepFailedError:
-    """Return the error with the cause from the engine's log. `what`: which process ended, and before what."""
-    log = list(await ctx.hosts.log_tail(node))
-    cause = cause_in(log)
-    logged = {"cause": cause.removeprefix(": "), "jvm_option": refused_option(cause)}
-    evidence |= {"log": log, **{key: value for key, value in logged.items() if value}}
-    return StepFailedError(f"{what}{cause}", evidence=evidence, remedy=remedy)
+    """Return the error with the cause that the host has recorded. `what`: which process ended, and before what."""
+    cause = ""
+    with suppress(DriverError):  # the exit is the failure to report, even if the host cannot explain it
+        cause = await ctx.hosts.explain_exit(node)
+        evidence["log"] = list(await ctx.hosts.log_tail(node))
+    logged = {"cause": cause, "jvm_option": refused_option(cause)}
+    evidence |= {key: value for key, value in logged.items() if value}
+    return StepFailedError(f"{what}: {cause}" if cause else what, evidence=evidence, remedy=remedy)

@@ -136,7 +136,8 @@ async def _revert(ctx: StepContext, driver: Revertible) -> WayBack:
         old = await driver.revert(ctx.node, key=ctx.task_id)
         if await _joined(ctx):
             return WayBack(returned=True, note=f"{name} was reverted to {old}; a retry upgrades it again")
-        cause = next((line for line in await ctx.hosts.log_tail(ctx.node) if "downgrade" in line), "it did not join")
+        has_exited = await ctx.hosts.process(ctx.node) is None
+        cause = (await ctx.hosts.explain_exit(ctx.node) if has_exited else "") or "it did not join"
     except HostUnreachableError:
         raise
     except DriverError as error:

@@ -31,10 +31,11 @@ _FEATURES = (
     (3, "rehearse a rollback", "rehearse-rollback"),
     (3, "check the package manager", "preflight"),
     (4, "save a version that is running but no longer installed", "running"),
+    (4, "explain a failed start", "last-start"),
 )
 REQUIREMENTS = {verb: (protocol, purpose) for protocol, purpose, verbs in _FEATURES for verb in verbs.split()}
 """The first protocol in which a verb exists and is safe, and what it is for. Protocol 1 has all others."""
-OPTIONAL_VERBS = frozenset({"rebooted", "note", "sandbox-end", "discard", "preflight"})
+OPTIONAL_VERBS = frozenset({"rebooted", "note", "sandbox-end", "discard", "preflight", "last-start"})
 """A task continues without these."""
 
 

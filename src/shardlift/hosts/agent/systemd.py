@@ -22,6 +22,7 @@ from shardlift.hosts.agent.compatibility import (
     OutdatedAgentError,
     read_protocol,
 )
+from shardlift.hosts.agent.last_start import explain_copy, explain_log_tail, explain_unit_start
 from shardlift.hosts.agent.moves import MoveAgent
 from shardlift.hosts.agent.node import CAUSE, Answer, for_running, joined, number, with_tool_error
 from shardlift.hosts.protocol import Completed, Host, HostUnreachableError
@@ -37,7 +38,8 @@ _UPLOAD = """umask 077 && mkdir -p "${1%/*}" && cat >"$1.new" || exit
 test "$(sha256sum <"$1.new" | cut -c 1-64)" = "$2" && mv "$1.new" "$1" || exit 1"""
 PARTS = """head files arguments unit configured_paths next_start systemd guard data_entries data_paths staging sources
     installation packages deb rpm archive plugins keystore configuration restore_configuration restore install_job tidy
-    moves spare settle kept kept_release running metadata rehearsal rollback_rehearsal ask sandbox main"""
+    moves spare settle kept kept_release running last_start metadata rehearsal rollback_rehearsal ask sandbox main"""
+_LOG_LINES = 200
 _NOTE_LINE_MAX = 2000  # as in shell/guard.sh
 _SECONDS = {"us": 1e-6, "ms": 1e-3, "s": 1, "min": 60, "h": 3600, "d": 86_400, "w": 604_800}
 
@@ -182,7 +184,7 @@ class HostAgent(MoveAgent):
         answer = Answer(await self._call(*words, stdin=stdin, timeout_s=_REHEARSED_S))
         return Rehearsal(
             starts={"yes": True, "no": False}.get(answer.text("starts")),
-            cause=answer.text("cause"),
+            cause=explain_copy(answer),
             earlier=answer.text("earlier") == "yes",
             served=tuple((address, certificate) for address, certificate in answer.rows("served")),
             metadata=answer.text("metadata") == "copied",
@@ -203,6 +205,12 @@ class HostAgent(MoveAgent):
     async def start(self, unit: str) -> None:
         """Begin to start the engine. `process` says what comes of it."""
         await self._call("start", unit)
+
+    async def explain_exit(self, unit: str) -> str:
+        """Return why the last start failed, or an empty text. An earlier agent can only show the end of the logs."""
+        if records := await self._call("last-start", unit):
+            return explain_unit_start(Answer(records))
+        return explain_log_tail(unit, (await self.process(unit)).result, await self.log(unit, _LOG_LINES))
 
     async def note(self, key: str, unit: str, lines: Sequence[str]) -> None:
         """Put these lines as comments into the drop-in that keeps the engine stopped, from now on or from its stop."""

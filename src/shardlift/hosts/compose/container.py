@@ -43,6 +43,8 @@ class Container:
     groups: tuple[str, ...]
     command: str = field(repr=False)
     environment: Mapping[str, str] = field(repr=False)
+    finished_at_s: float = 0
+    oom_killed: bool = False
 
     @classmethod
     def parse(cls, found: Mapping[str, Any]) -> Container:
@@ -68,6 +70,8 @@ class Container:
             groups=tuple(host.get("GroupAdd") or ()),
             command=" ".join((*(config["Entrypoint"] or ()), *(config["Cmd"] or ()))),
             environment={name: value for name, _, value in (one.partition("=") for one in config["Env"] or ())},
+            finished_at_s=datetime.fromisoformat(state["FinishedAt"]).timestamp(),
+            oom_killed=state["OOMKilled"],
         )
 
     @property

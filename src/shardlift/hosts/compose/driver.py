@@ -10,6 +10,7 @@ from shardlift.hosts.compose import checks, dashboards
 from shardlift.hosts.compose.comparison import ComposeSandbox
 from shardlift.hosts.compose.file_edit import FileEdit
 from shardlift.hosts.compose.inspection import ComposeInspection
+from shardlift.hosts.compose.last_start import explain_container_exit
 from shardlift.hosts.compose.sandbox import NodeCopy
 from shardlift.hosts.compose.services import Services
 from shardlift.hosts.compose.settings_edits import SettingsChange, remove_bootstrap_variables
@@ -46,6 +47,10 @@ class ComposeDriver(ComposeInspection, Revertible):
     async def log_tail(self, node: Node, lines: int = 40) -> tuple[str, ...]:
         container = await self._services.find(self._get_place(node).service)
         return () if container is None else await self._services.read_log(container, lines)
+
+    async def explain_exit(self, node: Node) -> str:
+        container = await self._services.find(self._get_place(node).service)
+        return "" if container is None else await explain_container_exit(self._services, container)
 
     def sandbox(self, node: Node, *, key: str) -> Sandbox:
         del key

@@ -18,7 +18,7 @@ from shardlift.hosts.protocol import HostUnreachableError
 from shardlift.hosts.ssh.rehearsal import rehearsed
 from shardlift.model import Image, Rehearsal
 from shardlift.model.access import ComposeNode
-from shardlift.text.log_cause import cause_in
+from shardlift.text.log_cause import find_cause
 
 _START_TIMEOUT_S, _IDLE_S, _FREE_MIB = 240, 120, 64
 _ALL_INTERFACES = "0.0.0.0"  # noqa: S104 - it stays, because it enables the bootstrap checks
@@ -95,7 +95,7 @@ class ComposeRehearsal:
 
 
 def describe_failure(log: Sequence[str]) -> str:
-    return cause_in(log).removeprefix(": ") or next((line for line in reversed(log) if line), "it printed nothing")
+    return find_cause(log) or "it exited, and logged no error"
 
 
 def _isolate(settings: Mapping[str, str]) -> dict[str, str]:

@@ -21,6 +21,7 @@ from shardlift.hosts.compose.project import Project, find_file
 from shardlift.hosts.compose.state import State, StateFile
 from shardlift.hosts.protocol import Stopped
 from shardlift.model.access import ComposeNode
+from shardlift.text.log_secrets import mask_passwords
 from shardlift.text.remedy import advise
 
 _KILLED = 137
@@ -159,10 +160,11 @@ class Services:
             content = archive.extractfile(archive.getmembers()[0])
             return None if content is None else content.read()
 
-    async def read_log(self, container: Container, lines: int) -> tuple[str, ...]:
-        script = 'docker logs --tail "$0" "$1" 2>&1'
-        result = await self.docker.call(("sh", "-c", script, str(lines), container.id))
-        return tuple(container.mask_secrets(result.stdout.decode(errors="replace")).splitlines())
+    async def read_log(self, container: Container, lines: int, *options: str) -> tuple[str, ...]:
+        """Return the last lines of its output, without passwords. `options` are those of `docker logs`."""
+        script = 'docker logs --tail "$0" "$@" 2>&1'
+        result = await self.docker.call(("sh", "-c", script, str(lines), *options, container.id))
+        return tuple(map(mask_passwords, container.mask_secrets(result.stdout.decode(errors="replace")).splitlines()))
 
 
 def list_data_sources(node: ComposeNode, container: Container) -> list[str]:

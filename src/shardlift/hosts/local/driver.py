@@ -17,6 +17,7 @@ from shardlift.config.settings import Settings
 from shardlift.errors import DriverError
 from shardlift.hosts.agent.driver import summarize_changes
 from shardlift.hosts.agent.keeper import AgentKeeper
+from shardlift.hosts.agent.last_start import explain_local_start
 from shardlift.hosts.agent.node import UnitState
 from shardlift.hosts.configuration.translate import translate_created
 from shardlift.hosts.local import addresses, guarded, jvm, render
@@ -127,6 +128,9 @@ class LocalDriver(AgentKeeper, Provisioner):
             return seen.living
         seen = (await self.agent(node).ask("start", self.unit(node), *await self._on(node, command))).process()
         return ProcessSeen(seen.pid, seen.started_at_s or 0)
+
+    async def explain_exit(self, node: Node) -> str:
+        return explain_local_start(await self.agent(node).ask("last-start", self.unit(node)))
 
     async def survey(self, node: Node, host: str) -> NewHost:
         raise DriverError(

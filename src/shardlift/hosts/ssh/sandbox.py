@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from shardlift.errors import DriverError
+from shardlift.hosts.agent.last_start import explain_copy
 from shardlift.hosts.agent.node import Answer
 from shardlift.hosts.agent.systemd import HostAgent, archive_of
 from shardlift.hosts.protocol import Sandbox
@@ -56,10 +57,10 @@ class UnitSandbox(Sandbox):
         ended = Answer(await self._agent.relay("sandbox-start", *words, stdin=archive_of(files), timeout_s=_STARTED_S))
         if ended.text("starts") not in {"yes", "no"}:
             raise DriverError(
-                f"{self._agent.host.name}: the sandbox failed to start with {release}: {ended.text('cause')}",
+                f"{self._agent.host.name}: the sandbox failed to start with {release}: {explain_copy(ended)}",
                 remedy="try again when the host is less busy, or choose a different one with --on",
             )
-        return None if ended.text("starts") == "yes" else ended.text("cause")
+        return None if ended.text("starts") == "yes" else explain_copy(ended)
 
     async def ask(self, requests: Sequence[Request], *, each_s: int) -> list[Reply]:
         async def relay(sent: bytes, timeout_s: float) -> bytes:

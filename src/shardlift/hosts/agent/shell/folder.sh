@@ -4,6 +4,7 @@
 # kept.sh, it has:
 #
 #     start FOLDER IMAGE NAME=VALUE ... PROGRAM ...   start the engine unless it runs, and answer like `process`
+#     last-start FOLDER                               the exit status and the output of the engine's last start
 #     remove KEY FOLDER NAME                          delete a configuration file
 #     restore KEY FOLDER                              restore the configuration from the backup
 #     data-paths FOLDER                               fail if its data cannot be put aside
@@ -178,6 +179,18 @@ end() { # EFFECT SIGNAL. The engine's user sends it, so it can reach no process 
     note "$effect" "$facts"
 }
 
+launch() { # NAME=VALUE ... PROGRAM ...: print its pid, then wait, and record its exit status
+    exec 4>"$node/run/exit-status" 2>/dev/null </dev/null 9>&-
+    umask 027 && ulimit -n "$(ulimit -Hn)"
+    # The output ends when the process closes descriptor 3: then it has its session and its user.
+    # shellcheck disable=SC2086 # several words
+    detached $identity sh -c 'exec env -i "$@" 3>&-' sh "$@" 3>&1 >>"$console" 2>&1 4>&- &
+    echo $!
+    exec >&4 8>&-
+    cd / && wait $!
+    echo $?
+}
+
 start() { # IMAGE NAME=VALUE ... PROGRAM ...
     image=$1 console=$node/console.log && shift
     look
@@ -189,13 +202,8 @@ start() { # IMAGE NAME=VALUE ... PROGRAM ...
     test ! -e "$console" || test "$(wc -c <"$console")" -le $CONSOLE_BYTES || mv "$console" "$node/console.1.log"
     echo "--- start of $image at $(date +%FT%T+00:00)" >>"$console" && cd "$node/run/tmp" ||
         fail "the agent cannot write to $node" "check the free disk space, owner and permissions, then try again"
-    # This ends when the process closes descriptor 3: then it has its session and its user.
-    pid=$(
-        umask 027 && ulimit -n "$(ulimit -Hn)"
-        # shellcheck disable=SC2086 # several words
-        detached $identity sh -c 'exec env -i "$@" 3>&-' sh "$@" 3>&1 >>"$console" 2>&1 </dev/null 9>&- &
-        echo $!
-    )
+    rm -f "$node/run/exit-status"
+    pid=$(launch "$@" &)
     state=running started=$(date +%s) file=$node/run/pid.json
     facts="\"pid\": $pid, \"started_at_s\": $started, \"mark\": \"$(mark_of "$pid")\", \"image\": \"$image\""
     echo "{$facts}" >"$file.tmp" && mv "$file.tmp" "$file" || fail "the agent cannot write $file" "check that disk, then try again"
@@ -210,6 +218,15 @@ log() { # LINES. Engines also print their log, so the console has both.
     elif become "$node/logs" && as_engine test -f "$file"; then
         as_engine tail -c $TAIL_BYTES "$file"
     fi | tail -n "$1"
+}
+
+last_start() {
+    record=$(cat "$node/run/pid.json" 2>/dev/null)
+    recorded pid
+    put status "$(cat "$node/run/exit-status" 2>/dev/null)"
+    put kernel "$(dmesg 2>/dev/null | grep -F "Killed process $value (" | tail -n 1)"
+    tail -c $TAIL_BYTES "$node/console.log" 2>/dev/null |
+        awk '/^--- start of / { count = 0; next } { lines[++count] = $0 } END { for (at = 1; at <= count; at++) print "console\t" lines[at] }'
 }
 
 # --- its engine and its disk. Only Shardlift's user can write to the folder that has their names.
@@ -325,6 +342,7 @@ main() {
     start) start "$@" && answer ;;
     stop) end stop TERM ;;
     kill) end kill KILL ;;
+    last-start) last_start ;;
     log | switch | take | discard) "$verb" "$@" ;;
     brought) home=$node identity= && plugins ;;
     plugins) describe && plugins ;;

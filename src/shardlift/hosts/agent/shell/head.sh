@@ -63,6 +63,7 @@
 #     running VERSION VERB ...              the node runs this version, but another one is installed. VERB is backup, keepable or
 #                                           keep, which then save VERSION; or `restorable UNIT`, which fails if a part of it is lost
 #     log UNIT LINES                        last lines of the engine's log and of the journal
+#     last-start UNIT                       what systemd, the kernel, the JVM and the engine have recorded about the last start
 #     tidy KEY                              remove all that the verbs above have left on the host, but nothing that is kept
 
 PROTOCOL=4 # see compatibility.py

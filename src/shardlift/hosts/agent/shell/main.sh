@@ -17,7 +17,7 @@ main() {
     version | rehearse-network | sandbox-end) count $# 0 ;;
     find) count $# 1 && valid_count PID "$1" ;;
     inspect | startable | process | installed | plugins | stop | kill | start | neighbours | footprint | keepable) count $# 1 && valid_unit "$1" ;;
-    sandbox-room | restorable) count $# 1 && valid_unit "$1" ;;
+    last-start | sandbox-room | restorable) count $# 1 && valid_unit "$1" ;;
     sandbox-start)
         count $# 8 && valid_key "$1" && valid_unit "$2" && valid_package "$3" "$4" && valid_count FREE "$8"
         valid_count MIB "$5" && valid_count SECONDS "$6" && valid_choice "$7"
@@ -50,6 +50,7 @@ main() {
     version) put digest "$(sha256sum "$0" | cut -c 1-64)" && put protocol $PROTOCOL ;;
     find) find_engine "$1" ;;
     log) log "$2" ;;
+    last-start) last_start ;;
     plugins) describe && plugins ;;
     stop) stop && while_true 2 is_alive "$(show MainPID)" ;;
     kill) kill_engine ;;

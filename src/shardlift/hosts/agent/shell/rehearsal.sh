@@ -397,6 +397,13 @@ hidden_file() { # print a path in the errors that the operator has added to the 
     done | head -n 1
 }
 
+report_exit() { # GUESS of the cause, for earlier releases of Shardlift. It now finds the cause in the output itself.
+    (rehearsed no "$1")
+    put status "$(sed -n 's/^node ended with //p' "$REHEARSAL/out" | tail -n 1)"
+    tail -c $LOG_BYTES "$REHEARSAL/out" | grep -av '^node ended with' | label_lines console
+    exit 0
+}
+
 explain_rehearsal() { # the copy did not open its ports: find the cause in what it printed
     ! grep -aqE 'ended with 137$' "$REHEARSAL/out" || rehearsed unknown "the kernel killed the copy of the node because it ran out of memory"
     ! grep -aqE 'java\.lang\.OutOfMemoryError' "$REHEARSAL/out" ||
@@ -415,9 +422,10 @@ explain_rehearsal() { # the copy did not open its ports: find the cause in what 
         'unrecognized|unsupported|invalid|conflicting|failed:' 'exception|error' .; do
         cause=$(grep -aiE "$words" "$REHEARSAL/errors" | tail -n 1)
         test -z "$cause" ||
-            rehearsed no "$(printf %s "$cause" | sed -E 's/^(Caused by|Likely root cause): *//; s/^([a-z_]+\.)+//')"
+            report_exit "$(printf %s "$cause" | sed -E 's/^(Caused by|Likely root cause): *//; s/^([a-z_]+\.)+//')"
     done
-    rehearsed unknown "the copy of the node did not start, and printed no error"
+    cause=$(journalctl --no-pager -o cat -p warning -u "$copy" 2>/dev/null | sed -n "1s/^$copy: //p")
+    rehearsed unknown "the copy of the node did not start, and printed no error${cause:+; systemd: $cause}"
 }
 
 check_copied_heap() { # the copy has a small heap, but logs the node's own

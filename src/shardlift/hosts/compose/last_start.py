@@ -1,0 +1,37 @@
+"""Explains why the program in a container has exited, from Docker's state and from the output of that run."""
+
+from __future__ import annotations
+
+from shardlift.hosts.compose.container import Container
+from shardlift.hosts.compose.services import Services
+from shardlift.text.log_cause import Exit, explain_exit
+
+_LINES = 400
+_EVENT_MARGIN_S = 60
+_EVENT = '{{.Action}} {{index .Actor.Attributes "exitCode"}}'
+
+
+async def explain_container_exit(services: Services, container: Container) -> str:
+    """Return the cause of the last exit, or an empty text. The log of a container also has its earlier runs."""
+    started = f"{container.started_at_s:.6f}"
+    if container.status != "running":
+        log = await services.read_log(container, _LINES, f"--since={started}")
+        return explain_exit(Exit(container.exit_code, container.oom_killed), log)
+    if not container.restart_count:
+        return ""
+    log = await services.read_log(container, _LINES, f"--until={started}")
+    return explain_exit(await _read_previous_exit(services, container), log)
+
+
+async def _read_previous_exit(services: Services, container: Container) -> Exit:
+    """A restart policy has started the container again, which resets its state. Docker still has its recent events."""
+    period = f"--since={container.finished_at_s - _EVENT_MARGIN_S:.6f}", f"--until={container.started_at_s:.6f}"
+    filters = (f"--filter={one}" for one in (f"container={container.id}", "event=start", "event=oom", "event=die"))
+    result = await services.docker.call(("docker", "events", *period, *filters, f"--format={_EVENT}"))
+    ended, oom_killed = Exit(), False
+    for line in result.stdout.decode(errors="replace").splitlines():
+        action, _, code = line.partition(" ")
+        if action == "die" and code.isdecimal():
+            ended = Exit(int(code), oom_killed)
+        oom_killed = action == "oom"
+    return ended

@@ -1,0 +1,120 @@
+"""Splits the output of an engine or of Dashboards into entries, in the text layout and the JSON layouts. Pure."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from datetime import UTC, datetime
+
+_LEVELS = ("FATAL", "ERROR", "WARN", "WARNING", "INFO", "DEBUG", "TRACE")
+# [time][level][logger] [node] message
+_RECORD = re.compile(r"\[(\d{4}-[^\]]{1,40})\]\[([A-Z]{4,7}) ?\]\[[^\]]{0,200}\] ?(?:\[[^\]]{0,200}\] )?(.*)")
+_FRAME = re.compile(r"\s{1,20}(?:at |\.\.\. |<<<|Suppressed: |Caused by: )|at [\w.$/@<>-]{1,400}\(|\.\.\. \d{1,6} more")
+_JSON_TIME = re.compile(r'"@?timestamp": ?"([^"]{1,40})"')
+_COLOR = re.compile(r"\x1b\[[\d;]{0,20}m")
+CAUSED_BY = ("Caused by: ", "Likely root cause: ")
+
+
+@dataclass(slots=True)
+class Entry:
+    """A log record or a run of plain lines, with its exceptions but without their stack frames.
+
+    `level` is empty for plain lines.
+    """
+
+    level: str = ""
+    lines: list[str] = field(default_factory=list)
+    has_trace: bool = False
+
+    @property
+    def is_error(self) -> bool:
+        return self.level in {"ERROR", "FATAL"}
+
+
+def split_entries(log: Sequence[str]) -> list[Entry]:
+    """Return the entries, oldest first. Standard error may be mixed in, and the first entry may be incomplete."""
+    entries: list[Entry] = []
+    after_frame = is_closed = False
+    lines = [_COLOR.sub("", line) for line in _join_json(log) if line.strip()]
+    for line, following in zip(lines, [*lines[1:], ""], strict=False):
+        if record := _parse_json(line):
+            entries.append(record)
+            after_frame, is_closed = False, True
+        elif found := _RECORD.match(line):
+            entries.append(Entry(found[2], [found[3]]))
+            after_frame = is_closed = False
+        elif _FRAME.match(line):
+            after_frame = True
+            for entry in entries[-1:]:
+                entry.has_trace = True
+        else:
+            if not entries or is_closed or not _continues(entries[-1], line, following, after_frame=after_frame):
+                entries.append(Entry())
+            entries[-1].lines.append(line)
+            after_frame = is_closed = False
+    return entries
+
+
+def select_recent(log: Sequence[str], period_s: float) -> list[str]:
+    """Return the lines of the records that are at most this much older than the last one.
+
+    Measured from the last record, the period does not depend on the time zone of the log.
+    """
+    lines = list(_join_json(log))
+    times = [(at, time_s) for at, line in enumerate(lines) if (time_s := _read_time(line)) is not None]
+    first = next((at for at, time_s in times if times[-1][1] - time_s <= period_s), len(lines))
+    return lines[first:]
+
+
+def _read_time(line: str) -> float | None:
+    found = _RECORD.match(line) or _JSON_TIME.search(line)
+    try:
+        return datetime.fromisoformat(found[1]).replace(tzinfo=UTC).timestamp() if found else None
+    except ValueError:
+        return None
+
+
+def _continues(entry: Entry, line: str, following: str, *, after_frame: bool) -> bool:
+    """Return whether a plain line belongs to the entry. A record below ERROR owns nothing but its exception."""
+    if line.startswith(CAUSED_BY):
+        return True
+    if after_frame:
+        return False
+    if entry.is_error or not entry.level or entry.has_trace:
+        return True
+    return len(entry.lines) == 1 and _FRAME.match(following) is not None and not line.startswith("Exception in thread")
+
+
+def _join_json(log: Sequence[str]) -> Iterator[str]:
+    """Yield the lines. Elasticsearch 7 and OpenSearch put each string of a JSON stack trace on a line of its own."""
+    parts: list[str] = []
+    for line in log:
+        if parts and not (parts[0].startswith("{") and line.startswith('"')):
+            yield "".join(parts)
+            parts = []
+        parts.append(line if parts or not line.startswith('"') else line.strip('",]} '))
+    yield "".join(parts)
+
+
+def _parse_json(line: str) -> Entry | None:
+    if not line.startswith("{"):
+        return None
+    try:
+        fields = json.loads(line, strict=False)
+    except (ValueError, RecursionError):
+        return None
+    trace = fields.get("stacktrace") or fields.get("error.stack_trace") or ""
+    text = "\n".join((str(fields.get("message", "")), *map(str, trace if isinstance(trace, list) else [trace])))
+    lines = [one for one in text.splitlines() if one.strip()]
+    kept = [one for one in lines if not _FRAME.match(one)]
+    return Entry(_find_level(fields), kept, has_trace=len(kept) < len(lines))
+
+
+def _find_level(fields: Mapping[str, object]) -> str:
+    """Dashboards and Kibana 7 have the level among their tags, and Kibana 8 in a nested object."""
+    tags, nested = fields.get("tags"), fields.get("log")
+    values = [fields.get("level"), fields.get("log.level"), nested.get("level") if isinstance(nested, dict) else None]
+    found = {str(value).strip().upper() for value in (*values, *(tags if isinstance(tags, list) else ()))}
+    return next((level for level in _LEVELS if level in found), "INFO")

@@ -1,0 +1,46 @@
+"""The cause of a container's exit comes from its last run, whatever its restart policy has done since."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from shardlift.hosts.compose.docker import Docker
+from shardlift.hosts.compose.last_start import explain_container_exit
+from shardlift.hosts.compose.services import Services
+from shardlift.hosts.local.this_machine import ThisMachine
+from shardlift.model.access import ComposeProject
+from tests.compose.images import HELPER, build_helper
+from tests.compose.projects import Project
+
+STALE = "echo 'java.lang.IllegalStateException: of an earlier run'; exit 1"
+KILLED = "sh -c 'kill -s KILL $$' 2>/dev/null; exit $?"
+# The restart policy, the scripts of the first and of the later runs, the state to wait for, and the cause.
+CASES = {
+    "silent after a failure": ("on-failure:1", STALE, "exit 78", "exited", "exited with code 78"),
+    "killed after a failure": ("on-failure:1", STALE, KILLED, "exited", "killed with SIGKILL"),
+    "running again": ("always", "echo no room for $ADMIN_PASSWORD; exit 1", "sleep 600", "running", "no room for"),
+    "running again after a kill": ("always", KILLED, "sleep 600", "running", "killed with SIGKILL"),
+}
+
+
+@pytest.mark.parametrize("case", CASES)
+async def test_the_cause_is_that_of_the_last_exit(project: Project, case: str) -> None:
+    policy, first, later, status, cause = CASES[case]
+    build_helper(project.docker)
+    script = f"if test -e /ran; then {later}; else touch /ran; {first}; fi"
+    options = ("--detach", "--network=none", f"--restart={policy}", "--env=ADMIN_PASSWORD=hunter2secret")
+    started = project.docker.run("run", *options, HELPER, "sh", "-c", script).strip()
+    docker = Docker(ThisMachine(), ComposeProject(str(project.directory)))
+    try:
+        while True:
+            (container,) = await docker.list_containers(f"id={started}")
+            if container.restart_count and container.status == status:
+                break
+            await asyncio.sleep(0.2)
+        explained = await explain_container_exit(Services(docker, str(project.home), HELPER), container)
+    finally:
+        project.docker.run("rm", "--force", started)
+    assert cause in explained
+    assert "hunter2secret" not in explained
