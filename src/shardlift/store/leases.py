@@ -349,8 +349,8 @@ class Leases:
         finally:
             lease.over = True
             watching.cancel()
-            if lease.gate is not None:
-                lease.gate.wake()
+            if lease.gate is not None and self._is_late(lease):
+                lease.gate.revoke()  # tasks that the body has left behind must not run now
             await self._end(lease)
         raise lease.error()  # only the release has shown whether the lease was taken
 

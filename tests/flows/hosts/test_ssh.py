@@ -17,6 +17,7 @@ from shardlift.errors import DriverError
 from shardlift.hosts.protocol import Host, HostUnreachableError
 from shardlift.hosts.ssh.commands import SshHosts
 from shardlift.model import SshLogin
+from shardlift.system.pausing import Gate, enable_pausing
 from tests.remedies.reading import commands
 from tests.support import needs
 from tests.support.hosts.ssh_machine import PASSWORD, Machine
@@ -380,3 +381,28 @@ async def test_a_command_that_ends_without_reading_its_input_has_ended(site: Sit
     site.configure()
     assert (await site.host().run(["true"], stdin=b"data", timeout_s=TIME_S)).code == 0
     await site.h1.stop()
+
+
+async def test_paused_work_gets_its_result_later_and_starts_no_command(site: Site, tmp_path: Path) -> None:
+    host, started, second, resumed = site.host(), tmp_path / "started", tmp_path / "second", asyncio.Event()
+    gate: Gate
+
+    async def work() -> bytes:
+        nonlocal gate
+        gate = Gate(lambda: resumed.is_set() or not started.exists(), lambda: False, pytest.fail)
+        with gate.applied():
+            done = await host.run(["sh", "-c", f"touch {started}; echo first"], timeout_s=TIME_S)
+            await host.run(["touch", str(second)], timeout_s=TIME_S)
+            return done.stdout
+
+    enable_pausing()
+    working = asyncio.create_task(work())
+    async with asyncio.timeout(TIME_S):
+        while not started.exists():  # noqa: ASYNC110
+            await asyncio.sleep(0.05)
+    await asyncio.sleep(0.3)
+    assert (await host.run(["true"], timeout_s=TIME_S)).code == 0, "other work can use the connection"
+    assert not second.exists()
+    resumed.set()
+    gate.wake()
+    assert (await working, second.exists()) == (b"first\n", True)

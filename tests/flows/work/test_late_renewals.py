@@ -229,3 +229,21 @@ async def test_work_that_may_not_pause_for_so_long_stops(machine: Machine, limit
     stops = machine.lab.service.store.database.shared and limit_s < STALL_S - LEASE_S
     with pytest.raises(LateRenewalError) if stops else nullcontext():
         await asyncio.create_task(work())
+
+
+async def test_a_failed_check_leaves_no_task_running(machine: Machine) -> None:
+    """The process is suspended between an `await` and the check, so the work has no opportunity to pause."""
+    loop, left_behind = asyncio.get_running_loop(), list[asyncio.Task[None]]()
+    assert isinstance(loop, VirtualLoop)
+
+    async def work() -> None:
+        async with machine.held() as lease:
+            left_behind.append(asyncio.create_task(asyncio.sleep(1)))
+            loop.suspend(LEASE_S)
+            lease.check()
+
+    shared = machine.lab.service.store.database.shared  # with SQLite, the check reads the lease
+    with pytest.raises(LateRenewalError) if shared else nullcontext():
+        await asyncio.create_task(work())
+    await asyncio.wait(left_behind)
+    assert left_behind[0].cancelled() is shared
