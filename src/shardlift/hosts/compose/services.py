@@ -21,6 +21,8 @@ from shardlift.hosts.compose.project import Project, find_file
 from shardlift.hosts.compose.state import State, StateFile
 from shardlift.hosts.protocol import Stopped
 from shardlift.model.access import ComposeNode
+from shardlift.system.deadlines import STOP_CHECK_VALID_S
+from shardlift.system.pausing import limit_pause
 from shardlift.text.log_secrets import mask_passwords
 from shardlift.text.remedy import advise
 
@@ -68,7 +70,8 @@ class Services:
 
     async def stop(self, service: str, timeout_s: float) -> Stopped:
         started_s = now_s()
-        active = [one.id for one in await self.docker.list_services(service) if one.is_active]
+        with limit_pause(STOP_CHECK_VALID_S):
+            active = [one.id for one in await self.docker.list_services(service) if one.is_active]
         if not active:
             return Stopped(already=True, killed=False, took_s=now_s() - started_s)
         script = 'docker stop -t "$0" "$@" >/dev/null && docker inspect --format "{{.State.ExitCode}}" "$@"'
