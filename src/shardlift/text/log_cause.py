@@ -65,11 +65,11 @@ def explain_exit(ended: Exit, *outputs: Sequence[str]) -> str:
     return "" if ended.status is None else f"the process exited with code {ended.status}, and logged no error"
 
 
-def find_cause(log: Sequence[str]) -> str:
-    """Return the last error in the log, or an empty text. Plain lines count only if no log record follows them."""
+def find_cause(log: Sequence[str], *, has_exited: bool = True) -> str:
+    """Return the last error in the log, or an empty text. Plain lines count only just before an exit."""
     if crash := _find_crash(log):
         return shorten(crash)
-    is_last = True
+    is_last = has_exited
     for entry in reversed(split_entries(log)):
         if entry.is_error or not entry.level:
             lines = _remove_noise(entry.lines)
@@ -77,11 +77,6 @@ def find_cause(log: Sequence[str]) -> str:
                 return shorten(_describe(entry, lines))
         is_last = is_last and not entry.level
     return ""
-
-
-def cause_in(log: Sequence[str]) -> str:
-    """Return the cause after a colon, or an empty text."""
-    return f": {cause}" if (cause := find_cause(log)) else ""
 
 
 def shorten(cause: str) -> str:

@@ -24,11 +24,13 @@ class Hosts(SimDriver, Revertible):
     error: Exception | None = None
     reverted = 0
     silent = ""
+    restarts = False  # like Restart=always: a node that has failed to start has a new process
 
     async def process(self, node: Node) -> ProcessSeen | None:
         if node.name == self.silent:
             raise HostUnreachableError("no route to host")
-        return await super().process(node)
+        seen = await super().process(node)
+        return ProcessSeen(99_999, 0) if seen is None and self.restarts and self._node(node).log else seen
 
     async def revert(self, node: Node, *, key: str) -> str:
         self.reverted += 1
@@ -112,6 +114,14 @@ def test_new_nodes_refuse_an_older_major_version_and_new_elasticsearch_any_older
         for engine, version in (old.split(":"), new.split(":"))
     )
     assert way_back._refuses_older(SimpleNamespace(cluster=before, image=after)) is refuses
+
+
+async def test_an_engine_that_is_restarted_until_the_timeout_fails_with_its_cause(lab: Lab, hosts: Hosts) -> None:
+    hosts.restarts = True
+    node = lab.world.nodes[(await lab.submit(Strategy.IN_PLACE)).total[0]]
+    node.starts = False
+    task = await lab.drive()
+    assert task.steps_of(node.name)[SubStep.NODE_START].evidence["cause"] == node.log[0]
 
 
 async def test_a_node_whose_old_version_refuses_the_data_keeps_the_new_one(lab: Lab, hosts: Hosts) -> None:

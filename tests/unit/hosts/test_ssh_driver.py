@@ -47,11 +47,11 @@ async def test_nothing_starts_an_engine_again_that_had_ended_before(tmp_path: Pa
 
 
 @pytest.mark.parametrize(
-    ("log", "cause"),
-    [(("java.lang.IllegalStateException: no heap",), ": .*no heap"), ((), ""), (DriverError("no journal"), "")],
+    ("found", "cause"),
+    [("java.lang.IllegalStateException: no heap", ": .*no heap"), ("", ""), (DriverError("no journal"), "")],
 )
-async def test_a_unit_that_fails_at_once_is_an_error_with_the_cause_from_its_log(tmp_path: Path, log, cause) -> None:
-    _, nodes = remote(tmp_path, process=[STOPPED, STOPPED, FAILED], log=[log])
+async def test_a_unit_that_fails_at_once_is_an_error_with_the_cause_from_its_log(tmp_path: Path, found, cause) -> None:
+    _, nodes = remote(tmp_path, process=[STOPPED, STOPPED, FAILED], explain_exit=[found])
     with pytest.raises(DriverError, match=rf"opensearch\.service failed to start on .*exit-code\){cause}$"):
         await nodes.start(NODE)
 

@@ -155,6 +155,9 @@ class ByDriver:
                 what = "the engine process exited before it responded"
                 remedy = "fix the cause shown in the log, then try again: Shardlift repeats only this sub-step"
                 raise await engine_ended(ctx, ctx.node, what, remedy=remedy, pid=process.pid)
+        if (current := await ctx.hosts.process(ctx.node)) is None or current.pid != process.pid:
+            what = "the engine process exited before it responded, and its service manager restarted it"
+            raise await engine_ended(ctx, ctx.node, what, remedy="fix the cause, then try again", pid=process.pid)
         raise StepFailedError(
             f"the engine did not respond within {ctx.settings.boot_timeout_s:.0f} s",
             evidence={"pid": process.pid, "log": list(await ctx.hosts.log_tail(ctx.node))},

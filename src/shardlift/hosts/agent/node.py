@@ -20,6 +20,7 @@ from shardlift.hosts.protocol import Backup, Completed, Host, HostUnreachableErr
 from shardlift.model import PluginSeen
 from shardlift.releases.data_entries import DATA_ENTRIES
 from shardlift.system.deadlines import Stopwatch
+from shardlift.text.log_secrets import mask_passwords
 
 CAUSE, _REMEDY = "shardlift-host: ", "remedy: "
 _NO_FILE = 3
@@ -118,8 +119,9 @@ class NodeAgent(ABC):
         await self._call("write", key, unit, name, hashlib.sha256(content).hexdigest(), stdin=content)
 
     async def log(self, unit: str, lines: int) -> tuple[str, ...]:
-        """Return the last lines of the engine's log, and then those of the journal."""
-        return tuple((await self._call("log", unit, str(lines))).decode(errors="replace").splitlines())
+        """Return the last lines of the engine's log, and then those of the journal, without passwords."""
+        printed = await self._call("log", unit, str(lines))
+        return tuple(map(mask_passwords, printed.decode(errors="replace").splitlines()))
 
     async def ask(self, *words: str, timeout_s: float = _CALL_S) -> Answer:
         """Run a verb that has no method of its own."""

@@ -7,7 +7,6 @@ from collections.abc import Awaitable, Callable, Sequence
 
 from shardlift.errors import DriverError
 from shardlift.hosts.compose.container import Container
-from shardlift.hosts.compose.rehearsal import describe_failure
 from shardlift.hosts.compose.sandbox import Launch, NodeCopy
 from shardlift.hosts.compose.services import Services
 from shardlift.hosts.compose.settings_edits import list_settings, parse_settings
@@ -82,8 +81,7 @@ class ComposeSandbox(Sandbox):
             await self._copy.create(container, idle_s=deadline_s, free_mib=free_mib)
         await self._copy.fill(metadata=False)
         await self._copy.call("remove-keystore")
-        log = await self._copy.start(container, Launch(image, _PORT, heap_mib, _START_TIMEOUT_S, environment, files))
-        return None if log is None else describe_failure(log)
+        return await self._copy.start(container, Launch(image, _PORT, heap_mib, _START_TIMEOUT_S, environment, files))
 
     async def ask(self, requests: Sequence[Request], *, each_s: int) -> list[Reply]:
         async def relay(sent: bytes, timeout_s: float) -> bytes:

@@ -16,11 +16,12 @@ from shardlift.engine.relay import RelayConnector
 from shardlift.errors import DriverError
 from shardlift.hosts.compose.container import Container
 from shardlift.hosts.compose.image_edits import split_image
+from shardlift.hosts.compose.last_start import explain_container_exit
 from shardlift.hosts.compose.project import Sources
 from shardlift.hosts.compose.services import Services
 from shardlift.model import EngineKind
 from shardlift.system.deadlines import Deadline
-from shardlift.text.log_cause import cause_in
+from shardlift.text.log_cause import find_cause
 from shardlift.text.printed import command
 from shardlift.text.remedy import advise
 
@@ -29,6 +30,7 @@ _NAMES = {
     EngineKind.OPENSEARCH: ("opensearch-dashboards", "dashboards"),
 }
 _READY = frozenset({"available", "degraded", "green", "yellow"})
+_LOG_LINES = 200
 _STOP_TIMEOUT_S, _REQUEST_TIMEOUT_S, _POLL_S = 60, 15, 1.0
 
 
@@ -66,9 +68,13 @@ async def _wait_until_ready(services: Services, service: str, timeout_s: float) 
     while not await _is_ready(services, container := await services.require(service)):
         crashed = container.status != "running" or container.restart_count > first.restart_count
         if crashed or deadline.missed():
-            problem = "has exited" if crashed else f"is not ready after {timeout_s:.0f} s"
+            if crashed:
+                problem, cause = "has exited", await explain_container_exit(services, container)
+            else:
+                log = await services.read_log(container, _LOG_LINES, f"--since={container.started_at_s:.6f}")
+                problem, cause = f"is not ready after {timeout_s:.0f} s", find_cause(log, has_exited=False)
             raise DriverError(
-                f"the nodes are running, but {service} {problem}{cause_in(await services.read_log(container, 40))}",
+                f"the nodes are running, but {service} {problem}{cause and f': {cause}'}",
                 remedy=advise("see `{}`, fix the cause, then try again", command("docker logs {}", container.name)),
             )
         await asyncio.sleep(_POLL_S)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import dataclass, replace
 
 from shardlift.errors import DriverError
@@ -18,7 +18,6 @@ from shardlift.hosts.protocol import HostUnreachableError
 from shardlift.hosts.ssh.rehearsal import rehearsed
 from shardlift.model import Image, Rehearsal
 from shardlift.model.access import ComposeNode
-from shardlift.text.log_cause import find_cause
 
 _START_TIMEOUT_S, _IDLE_S, _FREE_MIB = 240, 120, 64
 _ALL_INTERFACES = "0.0.0.0"  # noqa: S104 - it stays, because it enables the bootstrap checks
@@ -78,7 +77,7 @@ class ComposeRehearsal:
             environment, heap_mib = {**changes, **_isolate(settings)}, int(filled.text("heap_mib"))
             launch = Launch(image, self.node.port, heap_mib, _START_TIMEOUT_S, environment, files)
             started_s = now_s()
-            log = await copy.start(self.container, replace(launch, logs_path=settings.get("path.logs", "")))
+            cause = await copy.start(self.container, replace(launch, logs_path=settings.get("path.logs", "")))
         except HostUnreachableError:
             raise
         except DriverError as error:
@@ -88,14 +87,9 @@ class ComposeRehearsal:
         result = Rehearsal(
             starts=True, metadata=filled.text("metadata") == "copied", unchecked=filled.text("unchecked")
         )
-        if log is None:
+        if cause is None:
             return replace(result, start_s=now_s() - started_s)
-        cause = describe_failure(log)
         return replace(result, starts=None if "Read-only file system" in cause else False, cause=cause)
-
-
-def describe_failure(log: Sequence[str]) -> str:
-    return find_cause(log) or "it exited, and logged no error"
 
 
 def _isolate(settings: Mapping[str, str]) -> dict[str, str]:

@@ -20,6 +20,7 @@ from shardlift.hosts.compose.services import Services
 from shardlift.hosts.compose.settings_edits import Variables
 from shardlift.model.access import ComposeNode
 from shardlift.system.deadlines import Deadline
+from shardlift.text.log_cause import Exit, explain_exit
 
 _LABEL = "shardlift.sandbox"
 _INHERITED = ("entrypoint", "command", "user", "group_add", "working_dir", "ulimits", "cap_add", "platform", "tmpfs")
@@ -85,8 +86,8 @@ class NodeCopy:
     async def fill(self, *, metadata: bool, key: str = "-", below: str = "") -> Answer:
         return Answer(await self.call("fill", "yes" if metadata else "no", below, key=key))
 
-    async def start(self, container: Container, launch: Launch) -> tuple[str, ...] | None:
-        """Start the copy, and wait for its HTTP port. Return its log if it exits. An earlier start is killed."""
+    async def start(self, container: Container, launch: Launch) -> str | None:
+        """Start the copy, and wait for its HTTP port. Return the cause if it exits. An earlier start is killed."""
         docker, name = self._docker, f"{self._name}-node"
         await docker.call(("docker", "rm", "--force", "--volumes", name))
         model = self._build_model(await self._services.project.resolve(), container, launch, name)
@@ -103,7 +104,7 @@ class NodeCopy:
                 log = await self._services.read_log(found, 200)
                 if found.exit_code == 137 or any(map(_OUT_OF_MEMORY.search, log)):  # noqa: PLR2004  (SIGKILL)
                     raise UnclearStartError(f"the copy ran out of memory, with a heap of {launch.heap_mib} MiB")
-                return log
+                return explain_exit(Exit(found.exit_code), log)
             if deadline.missed():
                 raise UnclearStartError(f"the copy of the node did not start within {launch.timeout_s:.0f} s")
         return None

@@ -32,7 +32,6 @@ from shardlift.images.catalogue import Catalogue
 from shardlift.images.store import ImageStore
 from shardlift.model import EngineKind, HostReport, Image, Installed, Node, Rehearsal, Version
 from shardlift.system.deadlines import Deadline
-from shardlift.text.log_cause import cause_in
 from shardlift.text.remedy import advise
 
 _BEGUN_S = 20.0  # from the request to start until systemd has a process
@@ -282,12 +281,16 @@ class Units(AgentKeeper, Revertible):
             if look.state is UnitState.FAILED or waited_s > (_PREPARED_S if prepares else _BEGUN_S):
                 cause = ""
                 with suppress(DriverError):  # the engine may have exited before the first query saw its process
-                    cause = cause_in(await self.log_tail(node))
+                    cause = await self.explain_exit(node)
+                failed = f"{unit} failed to start on {node.name} (systemd reports {look.state}, {look.result})"
                 raise DriverError(
-                    f"{unit} failed to start on {node.name} (systemd reports {look.state}, {look.result}){cause}",
+                    f"{failed}: {cause}" if cause else failed,
                     remedy=advise("run `journalctl -u {}` on the host, fix the cause, then try again", unit),
                 )
             await asyncio.sleep(LOOK_S)
+
+    async def explain_exit(self, node: Node) -> str:
+        return await self.agent(node).explain_exit(self.unit(node))
 
     async def leave_note(self, node: Node, lines: Sequence[str], *, key: str) -> None:
         await self.agent(node).note(key, self.unit(node), lines)

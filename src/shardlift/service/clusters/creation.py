@@ -270,7 +270,10 @@ class ClusterMaker:
                 await asyncio.sleep(0)
                 if await driver.process(node) is None:
                     tail = "\n".join(await driver.log_tail(node))
-                    raise DriverError(f"{node.name} exited during startup:\n{tail}", remedy="check its log above")
+                    cause = await driver.explain_exit(node)
+                    raise DriverError(
+                        f"{node.name} exited during startup: {cause}\n{tail}", remedy="check its log above"
+                    )
             with suppress(EngineError):
                 if {member.name for member in await engine.nodes()} == expected:
                     health = await engine.health(wait_status=Health.GREEN, timeout_s=_JOIN_POLL_S)
