@@ -15,6 +15,7 @@ from tests.answers.stage import Running
 from tests.engine import secured
 from tests.engine.cluster import RealCluster, real_cluster
 from tests.engine.reindex_module import add_reindex
+from tests.engine.repositories import add_private_directory
 
 SECURED = ("opensearch:2.19.4", "opensearch:3.4.0", "elasticsearch:7.17.29", "elasticsearch:8.19.21")
 PLAIN = ("opensearch:1.3.20", "elasticsearch:6.8.23", "elasticsearch:9.2.4")
@@ -40,7 +41,7 @@ async def running(reference: str) -> AsyncIterator[Running]:
         master = (await client.get("_cat/master?h=node")).text.strip()
         (other,) = set(found.urls) - {master}
         (node,) = (await client.get("_nodes/_local/settings")).json()["nodes"].values()
-        facts = replace(found.facts, a=master, b=other, repositories=node["settings"]["path"]["repo"][0])
+        facts = replace(found.facts, a=master, b=other, repositories=node["settings"]["path"]["repo"][-1])
         yield replace(found, facts=facts, urls={name: found.urls[name] for name in (master, other)})
 
 
@@ -51,6 +52,7 @@ def _configure(file: Path, name: str, folder: Path) -> None:
         (folder / "snapshots").chmod(0o777)
         text += f"path.repo: [{folder / 'snapshots'}]\n"
     file.write_text(f"{text}node.attr.rack: rack-of-{name}{_SETTINGS}")
+    add_private_directory(file, folder / f"snapshots-of-{name}")
 
 
 @asynccontextmanager

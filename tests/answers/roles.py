@@ -24,6 +24,7 @@ BEYOND = {
 _EXPECTED = (
     "GET /_plugins/_security/api/validate",  # no role can allow it; the rule security_documents_current warns
     'PUT /_cluster/settings {"persistent": {"refused"',  # a scene shows how the engines refuse
+    "POST /_snapshot/denied/_verify",  # a scene shows that the read-only role cannot verify
     "DELETE /_snapshot/%23",  # it only asks for a privilege
 )
 _ONLY_RESTORER = ("POST /_snapshot/own/all/_restore", "PUT /_snapshot/own?")  # a scene shows that others may not

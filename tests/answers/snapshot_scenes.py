@@ -82,3 +82,18 @@ async def scene_running_snapshot(stage: Stage) -> None:
     await stage.admin.delete_snapshot("slow", "now")
     await stage.until("_snapshot/_status", lambda found: not found["snapshots"])
     assert not await stage.upgrader.snapshot_runs()
+
+
+async def scene_repository_verification(stage: Stage) -> None:
+    """A shared directory, and a relative location, which each node resolves to a directory of its own."""
+    shared = f"{stage.facts.repositories}/verified"
+    for name, location in (("shared", shared), ("denied", f"{shared}-too"), ("unshared", "relative")):
+        await stage.do(f"PUT _snapshot/{name}?verify=false", {"type": "fs", "settings": {"location": location}})
+    assert await stage.upgrader.verify_repository("shared") == ""
+    failure = await stage.upgrader.verify_repository("unshared")
+    assert failure.startswith(f"{stage.b} cannot read the test file")
+    with pytest.raises(EngineError, match="repository_missing_exception"):
+        await stage.upgrader.verify_repository("missing")
+    if stage.facts.secured:
+        with pytest.raises(EngineError, match="lacks the privilege cluster:admin/repository/verify"):
+            await stage.reader.verify_repository("denied")

@@ -30,6 +30,7 @@ from shardlift.model.cluster_objects import Body, ClusterObjects, ObjectKind
 from shardlift.model.comparison import Described, Query
 from shardlift.model.read_filters import ReadFilters
 from shardlift.model.restore import Contents, NameKind, RestoreOrder, RestoresSeen
+from shardlift.model.verification import NO_VERIFICATIONS, Verifications
 
 
 class Indices(Protocol):
@@ -175,12 +176,18 @@ class Engine(Protocol):
     samples: Samples | None = None  # a simulated cluster has no documents
 
     async def observe(
-        self, *, readiness: bool = False, backups: bool = False, abandoned: tuple[AbandonedHistory, ...] = ()
+        self,
+        *,
+        readiness: bool = False,
+        backups: bool = False,
+        abandoned: tuple[AbandonedHistory, ...] = (),
+        verifications: Verifications = NO_VERIFICATIONS,
     ) -> Observation:
         """Read everything that the rules need. This takes about ten calls, so do not poll it.
 
         `readiness`: also read what only matters before an upgrade. This takes up to four calls more. `backups`: also
-        read the snapshots of all repositories, which can be slow. Pass `Cluster.abandoned` with it.
+        read the snapshots of all repositories, which can be slow. Pass `Cluster.abandoned` and
+        `Cluster.verifications` with it.
         """
 
     async def nodes(self) -> tuple[NodeSeen, ...]:
@@ -306,6 +313,12 @@ class Engine(Protocol):
         Store the definition first, because a crash can leave the repository unregistered. One that the engine does not
         let go, because indices use it or it is the default one, stays as it is. Raises EngineError if a node cannot use
         the repository, as without hidden settings; it is registered all the same.
+        """
+
+    async def verify_repository(self, name: str) -> str:
+        """Test whether all master-eligible and data nodes can use a writable repository. This writes test files.
+
+        Return why they cannot, or an empty string. Raises EngineError if the verification could not run.
         """
 
     async def repositories(self) -> tuple[RepositorySeen, ...]:

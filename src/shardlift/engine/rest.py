@@ -46,6 +46,7 @@ from shardlift.model import (
     VotingSeen,
 )
 from shardlift.model.abandoned_history import AbandonedHistory
+from shardlift.model.verification import NO_VERIFICATIONS, Verifications
 
 T = TypeVar("T")
 
@@ -87,7 +88,12 @@ class RestEngine(RestSnapshots, Engine):
         self._closed_have_shards = False  # once true, it stays so, because nodes are only upgraded
 
     async def observe(
-        self, *, readiness: bool = False, backups: bool = False, abandoned: tuple[AbandonedHistory, ...] = ()
+        self,
+        *,
+        readiness: bool = False,
+        backups: bool = False,
+        abandoned: tuple[AbandonedHistory, ...] = (),
+        verifications: Verifications = NO_VERIFICATIONS,
     ) -> Observation:
         at = datetime.now(UTC)
         state_call = calls.metadata(templates=readiness)
@@ -104,7 +110,9 @@ class RestEngine(RestSnapshots, Engine):
             self._or_none(self._ask(calls.RUNNING_WORK, parse.running_work)),
         )
         if self._transport.names.ids != known_ids:  # the other responses may have an emptied node's reported name
-            return await self.observe(readiness=readiness, backups=backups, abandoned=abandoned)
+            return await self.observe(
+                readiness=readiness, backups=backups, abandoned=abandoned, verifications=verifications
+            )
         copies, node_names = routing
         nodes, elected = members
         stats = stats or {}
@@ -142,7 +150,7 @@ class RestEngine(RestSnapshots, Engine):
             jobs=_read(state_call, parse.jobs, metadata) & _pausable(node.version for node in nodes),
             readiness=ready,
         )
-        return await self._with_backups(seen, abandoned) if backups else seen
+        return await self._with_backups(seen, abandoned, verifications) if backups else seen
 
     async def nodes(self) -> tuple[NodeSeen, ...]:
         return (await self._members())[0]

@@ -35,12 +35,13 @@ _ELASTICSEARCH: _Role = {
 }
 
 
-# What an upgrade does besides: cluster settings, explicit moves, votes and flushes.
+# What an upgrade does besides: cluster settings, explicit moves, votes, flushes and repository verification.
 _OPENSEARCH_UPGRADE: _Role = {
     "cluster_permissions": [
         "cluster:admin/settings/update",
         "cluster:admin/reroute",
         "cluster:admin/voting_config/*",
+        "cluster:admin/repository/verify",
     ],
     "index_permissions": [{"index_patterns": ["*"], "allowed_actions": ["indices:admin/flush*"]}],
 }

@@ -25,6 +25,7 @@ from shardlift.errors import EngineError
 from shardlift.model import Observation, RepositorySeen, SnapshotSeen, SnapshotState
 from shardlift.model.abandoned_history import AbandonedHistory, affected_since, locate, mark_unsafe
 from shardlift.model.backups import Mount, Restore, mounts, with_backups
+from shardlift.model.verification import NO_VERIFICATIONS, Verifications, describe_unshared
 from shardlift.system.cache import Cache
 from shardlift.text.printed import request
 
@@ -37,6 +38,10 @@ _PAGE, _PAGES_AT_ONCE = 20, 4
 _FINISHED = {SnapshotState.SUCCESS, SnapshotState.PARTIAL}
 _MARK = "shardlift_cluster_uuid"
 _NEWER = re.compile(r"unknown field \[|requires (?:Elasticsearch|OpenSearch) version")
+# The engines repeat this for each node, amid several hundred characters of node IDs and nested exceptions.
+_UNSHARED = re.compile(
+    r"a file written by [\w-]+ to the store \[[^\[\]]*\] cannot be accessed on the node \[\{([^{}]*)\}"
+)
 _NEWER_REMEDY = (
     "the repository is probably intact, but was written by a newer version or the other engine. OpenSearch cannot "
     "read repositories from Elasticsearch 7.12 or later. Restore into the engine that wrote it, and copy the "
@@ -71,13 +76,16 @@ class _Listing:
     problem: str = ""
     location: str = ""
     abandoned: tuple[AbandonedHistory, ...] = ()
+    verifications: Verifications = NO_VERIFICATIONS
 
     def marked(self) -> list[SnapshotSeen]:
-        return mark_unsafe(self.abandoned, self.location, self.snapshots.values())
+        snapshots = mark_unsafe(self.abandoned, self.location, self.snapshots.values())
+        return self.verifications.mark(self.name, self.location, snapshots)
 
     def repository(self) -> RepositorySeen:
         since = affected_since(self.abandoned, self.location, self.snapshots.values())
-        return RepositorySeen(self.name, problem=self.problem, unsafe=since is not None)
+        result = self.verifications.find_result(self.name, self.location)
+        return RepositorySeen(self.name, problem=self.problem, unsafe=since is not None, verification=result)
 
     def remember(self) -> list[str]:
         """Fill in the details that this process has read before. Return the names of the other snapshots."""
@@ -144,6 +152,15 @@ class RestSnapshots(ABC):
         if "error" in answer and not (stays and ("currently used" in reason or "system repository" in reason)):
             raise EngineError(f"{request('PUT /_snapshot/{}', name)}: {reason}", status=answer.get("status"))
 
+    async def verify_repository(self, name: str) -> str:
+        answer = await self._transport.ask(verify_call(name))
+        if "error" not in answer:
+            return ""
+        # With `http.detailed_errors.enabled: false`, the error is a string that starts with the Java class name.
+        if not (reason := error_reason(answer, "")).startswith(("repository_", "Repository")):
+            raise EngineError(f"{request('POST /_snapshot/{}/_verify', name)}: {reason}", status=answer.get("status"))
+        return verification_failure(answer)
+
     async def repositories(self) -> tuple[RepositorySeen, ...]:
         return await self._ask(REPOSITORIES, repositories)
 
@@ -180,15 +197,24 @@ class RestSnapshots(ABC):
     async def delete_snapshot(self, repository: str, name: str) -> None:
         await self._transport.ask(delete_snapshot_call(repository, name))
 
-    async def _with_backups(self, seen: Observation, abandoned: tuple[AbandonedHistory, ...]) -> Observation:
+    async def _with_backups(
+        self, seen: Observation, abandoned: tuple[AbandonedHistory, ...], verifications: Verifications
+    ) -> Observation:
         """Return the observation with the backup of each index. Each repository has its own time, and its own fate."""
         found = await self._or_none(self.repositories())
-        defined = await self._or_none(self.repository_definitions()) if found and abandoned else {}
+        needs_locations = found and (abandoned or verifications.results)
+        defined = await self._or_none(self.repository_definitions()) if needs_locations else {}
         if found is None or defined is None:
             return seen
         cluster_uuid = await self._transport.identity.cluster_uuid()
         listings = {
-            one.name: _Listing(one.name, cluster_uuid, location=locate(defined.get(one.name, {})), abandoned=abandoned)
+            one.name: _Listing(
+                one.name,
+                cluster_uuid,
+                location=locate(defined.get(one.name, {})),
+                abandoned=abandoned,
+                verifications=verifications,
+            )
             for one in found
             if not one.read_only
         }
@@ -306,6 +332,11 @@ def register_call(name: str, definition: Mapping[str, object], *, verify: bool) 
     return Call("PUT", _repository(name), params, definition, answers=_REFUSALS, patience_s=_PATIENCE_S, master=True)
 
 
+def verify_call(name: str) -> Call:
+    """The master writes a test file, and each master-eligible and data node reads it and writes its own."""
+    return Call("POST", f"{_repository(name)}/_verify", answers=_FAILED, patience_s=_PATIENCE_S, master=True)
+
+
 def unregister_call(name: str) -> Call:
     """The engine forgets the repository, and leaves its files. It refuses that while something uses the repository."""
     return Call("DELETE", _repository(name), answers=_REFUSALS, patience_s=_PATIENCE_S, master=True)
@@ -354,6 +385,15 @@ def repositories(body: Json) -> tuple[RepositorySeen, ...]:
         )
         for name, one in sorted(body.items())
     )
+
+
+def verification_failure(body: Json) -> str:
+    """Return why a verification failed. Recent Elasticsearch releases list each node's cause under `suppressed`."""
+    error = body["error"]
+    if nodes := set(_UNSHARED.findall(str(error))):
+        return describe_unshared(nodes)
+    causes = error.get("suppressed") if isinstance(error, Mapping) else None
+    return error_reason({"error": causes[0] if causes else error}, "")
 
 
 def definitions(body: Json) -> dict[str, dict[str, object]]:

@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 
 from shardlift.model.observation import BackupSeen, IndexSeen, Observation
-from shardlift.model.snapshot import RepositorySeen, SnapshotSeen, SnapshotState
+from shardlift.model.snapshot import RepositorySeen, SnapshotSeen, SnapshotState, VerificationStatus
 
 REPOSITORY = "shardlift"
 """The repository of a cluster that Shardlift has created."""
@@ -79,12 +79,15 @@ def with_backups(
     backups: dict[str, BackupSeen] = {}
     uncounted: dict[str, str] = {}
     partial: dict[str, str] = {}
+    unverified: set[str] = set()
     found = [(repository, one) for repository, listed in snapshots.items() for one in listed]
     for repository, one in sorted(found, key=lambda pair: _order(pair[1]), reverse=True):
         for name in left.keys() & one.indices:
-            doubt = _doubt(repository, one, left[name], restores.get(name))
+            doubt = _discount(one) or _doubt(repository, one, left[name], restores.get(name))
             if doubt is None and one.state is SnapshotState.SUCCESS:
                 backups[name] = BackupSeen(one.name, one.ended_at, repository, partial.get(name, ""))
+                if one.verification is VerificationStatus.UNVERIFIED:
+                    unverified.add(repository)
                 del left[name]
                 continue
             if doubt is None and one.state is SnapshotState.PARTIAL:
@@ -95,7 +98,7 @@ def with_backups(
         snapshotted=frozenset(backups),
         backups=backups,
         uncounted={name: why for name, why in uncounted.items() if name in left},
-        repositories=tuple(repositories),
+        repositories=tuple(replace(one, unverified=one.name in unverified) for one in repositories),
     )
 
 
@@ -104,13 +107,22 @@ def _order(snapshot: SnapshotSeen) -> tuple[datetime, datetime]:
     return snapshot.started_at or _NEVER, snapshot.ended_at or _NEVER
 
 
+def _discount(snapshot: SnapshotSeen) -> str | None:
+    """Return why the snapshot is not a backup of any index, or None."""
+    if snapshot.foreign:
+        return "belongs to a different cluster"
+    if snapshot.unsafe:
+        return "may contain files from a rolled-back upgrade"
+    if snapshot.verification is VerificationStatus.FAILED:
+        return "may be incomplete, because its repository failed verification"
+    return None
+
+
 def _doubt(repository: str, snapshot: SnapshotSeen, index: IndexSeen, restore: Restore | None) -> str | None:
     """Return why the snapshot may contain another index of the same name, None if it contains this one.
 
     No engine reports the id that an index has in a snapshot, so we compare times.
     """
-    if snapshot.foreign or snapshot.unsafe:
-        return "belongs to a different cluster" if snapshot.foreign else "may contain files from a rolled-back upgrade"
     if snapshot.state is SnapshotState.RUNNING:
         return "is still running"
     if snapshot.started_at is None or snapshot.ended_at is None:

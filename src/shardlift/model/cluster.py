@@ -12,6 +12,7 @@ from shardlift.model.image import EngineKind, Version
 from shardlift.model.kept import Kept
 from shardlift.model.snapshot import SnapshotSettings
 from shardlift.model.values import Choice
+from shardlift.model.verification import Verifications
 
 
 class Strategy(Choice):
@@ -93,6 +94,7 @@ class Cluster:
     `traffic_hook`: what may be shown of it (`TrafficHook.document`), None when it has none. `access`: how to reach an
     adopted cluster (`model.Access`), encrypted. `site`: only processes of this site reach its hosts. `kept`: None
     unless its hosts keep what a rollback needs. `abandoned`: what its rollbacks discarded, oldest first.
+    `verifications`: the recorded results for its snapshot repositories.
     """
 
     id: str
@@ -116,6 +118,7 @@ class Cluster:
     site: str = ""
     kept: Kept | None = None
     abandoned: tuple[AbandonedHistory, ...] = ()
+    verifications: Verifications = field(default_factory=Verifications)
 
     def node(self, name: str) -> Node:
         """The node of that name. Raises KeyError when there is none."""

@@ -21,6 +21,27 @@ class SnapshotState(StrEnum):
     FAILED = "FAILED"
 
 
+class VerificationStatus(StrEnum):
+    """What the verifications of its repository mean for a snapshot. Only FAILED discounts it as a backup."""
+
+    PASSED = "passed"
+    FAILED = "failed"
+    UNVERIFIED = "unverified"
+
+
+@dataclass(frozen=True, slots=True)
+class VerificationResult:
+    """One attempt to verify a repository. It passed if both reasons are empty.
+
+    `failure`: why the engine rejected the repository. `skipped`: why the verification could not run.
+    """
+
+    location: str
+    at: datetime
+    failure: str = ""
+    skipped: str = ""
+
+
 @dataclass(frozen=True, slots=True)
 class SnapshotSeen:
     """A snapshot as the engine lists it. `ended_at` is None while it runs.
@@ -41,19 +62,28 @@ class SnapshotSeen:
     uuid: str = ""
     foreign: bool = False
     unsafe: bool = False
+    verification: VerificationStatus = VerificationStatus.UNVERIFIED
 
 
 @dataclass(frozen=True, slots=True)
 class RepositorySeen:
     """A repository of snapshots. `problem`: why Shardlift could not read all of it, if it has tried.
 
-    `unsafe`: new snapshots in it may reuse files from the history that a rollback abandoned.
+    `unsafe`: new snapshots in it may reuse files from the history that a rollback abandoned. `verification`: the
+    latest recorded result, if any. `unverified`: it holds the backup of an index, which no verification has covered.
     """
 
     name: str
     read_only: bool = False
     problem: str = ""
     unsafe: bool = False
+    verification: VerificationResult | None = None
+    unverified: bool = False
+
+    @property
+    def failed(self) -> bool:
+        """Whether it failed its latest verification."""
+        return bool(self.verification and self.verification.failure)
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,6 +91,7 @@ class Snapshot:
     """A snapshot in Shardlift's repository, with what Shardlift noted about it. `id` follows from cluster and name.
 
     `skipped`: the objects that Shardlift could not save with it. Only set for a snapshot that it has just started.
+    `verification_error`: why the repository's latest verification failed or could not run.
     """
 
     id: str
@@ -68,6 +99,7 @@ class Snapshot:
     automatic: bool
     seen: SnapshotSeen
     skipped: tuple[str, ...] = ()
+    verification_error: str = ""
 
 
 @dataclass(frozen=True, slots=True)

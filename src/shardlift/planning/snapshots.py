@@ -12,6 +12,7 @@ from shardlift.model import Observation
 class LastSnapshots:
     """`missing`: indices without a complete snapshot, None if nobody knows. `oldest`: the index whose newest one is the
     oldest, which ended at `oldest_at`; both None if unknown. `unsafe`: a repository needs rotation after a rollback.
+    `failed`: the repositories that failed their latest verification. `unverified`: those with unverified backups.
     """
 
     indices: int
@@ -19,6 +20,8 @@ class LastSnapshots:
     oldest: str | None = None
     oldest_at: datetime | None = None
     unsafe: bool = False
+    failed: tuple[str, ...] = ()
+    unverified: tuple[str, ...] = ()
 
 
 def last_snapshots(seen: Observation) -> LastSnapshots:
@@ -30,5 +33,11 @@ def last_snapshots(seen: Observation) -> LastSnapshots:
     ended = [(one.ended_at, name) for name, one in seen.backups.items() if one.ended_at is not None and name in names]
     at, oldest = min(ended, default=(None, None))
     return LastSnapshots(
-        len(names), tuple(sorted(names - seen.snapshotted)), oldest, at, any(one.unsafe for one in seen.repositories)
+        len(names),
+        tuple(sorted(names - seen.snapshotted)),
+        oldest,
+        at,
+        unsafe=any(one.unsafe for one in seen.repositories),
+        failed=tuple(one.name for one in seen.repositories if one.failed),
+        unverified=tuple(one.name for one in seen.repositories if one.unverified),
     )

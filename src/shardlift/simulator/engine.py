@@ -33,6 +33,7 @@ from shardlift.model import (
 )
 from shardlift.model.abandoned_history import AbandonedHistory
 from shardlift.model.backups import Mount, mounts
+from shardlift.model.verification import NO_VERIFICATIONS, Verifications
 from shardlift.simulator import membership, movement, snapshots
 from shardlift.simulator.deciders import may_remain, verdicts
 from shardlift.simulator.indices import SimIndices
@@ -72,7 +73,12 @@ class _Responses(Engine):
         self.objects = SimObjects(self._call)
 
     async def observe(
-        self, *, readiness: bool = False, backups: bool = False, abandoned: tuple[AbandonedHistory, ...] = ()
+        self,
+        *,
+        readiness: bool = False,
+        backups: bool = False,
+        abandoned: tuple[AbandonedHistory, ...] = (),
+        verifications: Verifications = NO_VERIFICATIONS,
     ) -> Observation:
         del backups  # they cost nothing here
         async with self._call("observe") as world:
@@ -92,7 +98,7 @@ class _Responses(Engine):
                 jobs=frozenset(world.jobs - world.upgrade_modes),
                 readiness=_READY if readiness else None,
             )
-            return snapshots.observed(world, seen, abandoned)
+            return snapshots.observed(world, seen, abandoned, verifications)
 
     async def nodes(self) -> tuple[NodeSeen, ...]:
         async with self._call("nodes") as world:
@@ -268,6 +274,10 @@ class _Responses(Engine):
     async def register_again(self, name: str, definition: Mapping[str, object]) -> None:
         async with self._call("register_again", name, effect=True) as world:
             snapshots.register(world, name, definition)
+
+    async def verify_repository(self, name: str) -> str:
+        async with self._call("verify_repository", name) as world:  # no effect: the engine removes its test files
+            return snapshots.verify(world)
 
     async def repositories(self) -> tuple[RepositorySeen, ...]:
         async with self._call("repositories") as world:

@@ -102,6 +102,8 @@ def to_document(world: World) -> Document:
         "returns": world.returns,
         "undone_writes": world.undone_writes,
         "repository_disabled": world.repository_disabled,
+        "repository_shared": world.repository_shared,
+        "may_verify": world.may_verify,
         "recovers_at_s": world.recovers_at_s,
         "indices": [_plain(index) | {"created_on": str(index.created_on)} for index in world.indices.values()],
         "copies": [_plain(copy) for copy in world.copies],
@@ -153,6 +155,8 @@ def _restore(world: World, document: Mapping[str, Any]) -> None:
             setattr(world.nodes[name], one, getattr(host, one))
     world.returns, world.undone_writes = document.get("returns", 0), document.get("undone_writes", 0)
     world.repository_disabled = document.get("repository_disabled", False)
+    world.repository_shared = document.get("repository_shared", True)
+    world.may_verify = document.get("may_verify", True)
     world.recovers_at_s = document.get("recovers_at_s")
     world.indices = {one["name"]: _restored_index(one) for one in document["indices"]}
     world.copies = [Copy(**{**one, "state": CopyState(one["state"])}) for one in document["copies"]]

@@ -11,6 +11,7 @@ from fnmatch import fnmatchcase
 from shardlift.errors import EngineError
 from shardlift.model import Observation, RepositorySeen, SnapshotSeen, SnapshotState, backups
 from shardlift.model.abandoned_history import AbandonedHistory, Definition, affected_since, locate, mark_unsafe
+from shardlift.model.verification import Verifications, describe_unshared
 from shardlift.simulator import movement
 from shardlift.simulator.parts import MIB, SavedIndex, SimIndex
 from shardlift.simulator.state import ClusterState
@@ -18,6 +19,7 @@ from shardlift.simulator.state import ClusterState
 REPOSITORY = RepositorySeen(backups.REPOSITORY)
 _BYTES_PER_S = 40 * MIB  # of each data node, the engines' default
 _LEAST_S = 1.0
+_FORBIDDEN = 403
 _NOT_FOUND = 404
 _CONCURRENT = 503
 
@@ -86,13 +88,28 @@ def stored(cluster: ClusterState, repository: str) -> dict[str, SnapshotSeen]:
     return cluster.snapshots if archived is None else {one.name: one for one in archived}
 
 
-def observed(cluster: ClusterState, seen: Observation, abandoned: tuple[AbandonedHistory, ...]) -> Observation:
+def observed(
+    cluster: ClusterState, seen: Observation, abandoned: tuple[AbandonedHistory, ...], verifications: Verifications
+) -> Observation:
     """Return the observation with the backup of each index."""
     location, found = cluster.repository_location, cluster.snapshots.values()
-    own = replace(REPOSITORY, unsafe=affected_since(abandoned, location, found) is not None)
-    return backups.with_backups(
-        seen, (own, *archives(cluster)), {own.name: mark_unsafe(abandoned, location, found)}, {}
+    own = replace(
+        REPOSITORY,
+        unsafe=affected_since(abandoned, location, found) is not None,
+        verification=verifications.find_result(REPOSITORY.name, location),
     )
+    marked = verifications.mark(own.name, location, mark_unsafe(abandoned, location, found))
+    return backups.with_backups(seen, (own, *archives(cluster)), {own.name: marked}, {})
+
+
+def verify(cluster: ClusterState) -> str:
+    """Return why verification fails, or an empty string. A single node always sees its own files."""
+    if not cluster.may_verify:
+        raise EngineError("the account lacks the privilege cluster:admin/repository/verify", status=_FORBIDDEN)
+    others = [node.name for node in cluster.nodes.values() if node.up and node.name != cluster.elected]
+    if cluster.repository_shared or not others:
+        return ""
+    return describe_unshared(others)
 
 
 def listed(cluster: ClusterState, repository: str, detailed: Collection[str] | None) -> tuple[SnapshotSeen, ...]:

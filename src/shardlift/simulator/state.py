@@ -38,6 +38,8 @@ class ClusterState:
 
     `returns`: how often it has returned to an older state. `undone_writes`: acknowledged writes that it dropped then.
     `repository_disabled`: the repository is not what that state expects, and fails until it is registered again.
+    `repository_shared`: if false, each node has its own directory. Snapshots still succeed, but verification fails.
+    `may_verify`: Shardlift's account is permitted to verify the repository.
     `recovers_at_s`: set while the master delays the recovery of the cluster state after a full-cluster restart.
     """
 
@@ -74,6 +76,8 @@ class ClusterState:
         self.failed_writes = 0
         self.returns = self.undone_writes = 0
         self.repository_disabled = False
+        self.repository_shared = True
+        self.may_verify = True
         self.recovers_at_s: float | None = None
         self.clock = clock
         self.speed = 1.0

@@ -15,12 +15,14 @@ from sqlalchemy import Column, Row, Select, Table, Text, cast, select
 
 from shardlift.model import Cluster, Kept, Node, Plan, Policy, StepRow, Task, Version, Wait, WaitKind, Window, paused
 from shardlift.model.requests import UpgradeRequest
+from shardlift.model.verification import NO_VERIFICATIONS, Verifications
 
 T = TypeVar("T")
 
 # Fields of plans, and their names in homes of earlier versions.
 _RENAMED = {"rescued": "moves_last_copies", "settling": "balancing", "settling_max_s": "balancing_max_s"}
 _NODES_KEPT = 4096
+_CLUSTERS_KEPT = 256
 
 
 @cache
@@ -65,7 +67,14 @@ def node_from(row: Row[Any]) -> Node:
 def cluster_from(row: Row[Any], nodes: Iterable[Node], busy_with: str | None) -> Cluster:
     version, snapshots = Version.parse(row.version), row.snapshot_settings or {}
     other = {"busy_with": busy_with, "snapshots": snapshots, "kept": row.kept and from_json(Kept, row.kept)}
-    return from_row(Cluster, row, version=version, nodes=tuple(nodes), **other)
+    verifications = verifications_from(row.repository_verifications)
+    return from_row(Cluster, row, version=version, nodes=tuple(nodes), verifications=verifications, **other)
+
+
+@lru_cache(maxsize=_CLUSTERS_KEPT)
+def verifications_from(text: str | None) -> Verifications:
+    """Parse a cluster's repository verifications. They can list thousands of snapshots, and rarely change."""
+    return from_json(Verifications, text) if text else NO_VERIFICATIONS
 
 
 def task_from(row: Row[Any], steps: tuple[StepRow, ...], plan: Plan | None = None) -> Task:

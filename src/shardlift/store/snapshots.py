@@ -1,15 +1,17 @@
-"""The snapshot settings of each cluster, and our notes on single snapshots."""
+"""The snapshot settings of each cluster, its repository verifications, and our notes on single snapshots."""
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from dataclasses import asdict, dataclass
 from datetime import datetime
 
 from sqlalchemy import delete, insert, select, update
 
 from shardlift.model import SnapshotSettings
-from shardlift.store.database import Database, fetch_rows, write_rows
+from shardlift.model.verification import Verifications
+from shardlift.store.codec import to_json, verifications_from
+from shardlift.store.database import Database, fetch_rows, fetch_value, write_rows
 from shardlift.store.tables import cluster, in_site, snapshot_note
 
 
@@ -79,3 +81,19 @@ class SnapshotStore:
         async with self._database.write() as connection:
             await connection.execute(delete(snapshot_note).where(mine, snapshot_note.c.name.not_in([*others])))
             await connection.execute(insert(snapshot_note).values(cluster_id=cluster_id, name=name, **asdict(note)))
+
+    async def verifications(self, cluster_id: str) -> Verifications:
+        """Return the current `Cluster.verifications`."""
+        query = select(cluster.c.repository_verifications).where(cluster.c.id == cluster_id)
+        return verifications_from(await fetch_value(self._database, query))
+
+    async def update_verifications(
+        self, cluster_id: str, change: Callable[[Verifications], Verifications]
+    ) -> Verifications:
+        """Store and return the result of `change`. Concurrent updates do not overwrite each other."""
+        mine = cluster.c.id == cluster_id
+        async with self._database.write() as connection:
+            stored = await connection.scalar(select(cluster.c.repository_verifications).where(mine).with_for_update())
+            changed = change(verifications_from(stored))
+            await connection.execute(update(cluster).where(mine).values(repository_verifications=to_json(changed)))
+        return changed

@@ -202,6 +202,8 @@ cluster = Table(
     # Its snapshot settings, and up to which time Shardlift has taken automatic snapshots.
     Column("snapshot_settings", JSON(none_as_null=True)),
     Column("snapshots_until", UtcTime),
+    # A `model.verification.Verifications` as JSON.
+    Column("repository_verifications", Text),
     # Only processes of this site reach its hosts.
     Column("site", String(64), nullable=False, server_default=""),
     # A `model.Kept` as JSON, while a rollback is possible.

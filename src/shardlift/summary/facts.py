@@ -13,6 +13,7 @@ from shardlift.summary.data import Fact
 from shardlift.summary.phase import Phase
 from shardlift.summary.standing import Standing, Trouble
 from shardlift.summary.wording import ENGINES, count, ms, release, some_are, text, when
+from shardlift.text.readable import some
 
 _SLOWER = 1.5  # times as slow as before
 _SLOWER_MS = 20  # and by so much at least
@@ -118,10 +119,24 @@ def last_snapshot(saved: LastSnapshots | None, now: datetime) -> Fact:
     if saved.unsafe:
         last = "No complete backup" if saved.missing or not saved.oldest_at else when(saved.oldest_at, now)
         return Fact(label, last, "A rollback made a repository unsafe. See shardlift docs snapshots", warns=True)
+    if saved.failed:
+        last = "No complete backup" if saved.missing or not saved.oldest_at else when(saved.oldest_at, now)
+        return Fact(label, last, describe_failed(saved), warns=True)
     if saved.missing:
         none = len(saved.missing) == saved.indices
         lacking = f"{count(len(saved.missing), 'index', 'indices')} of {saved.indices:,}"
         why = "No index is in a snapshot" if none else f"Not in any snapshot: {lacking}"
         return Fact(label, "None" if none else "Incomplete", why, warns=True)
     every = "the only index" if saved.indices == 1 else f"all {saved.indices:,} indices"
-    return Fact(label, when(saved.oldest_at, now) if saved.oldest_at else "Complete", f"It contains {every}")
+    last = when(saved.oldest_at, now) if saved.oldest_at else "Complete"
+    return Fact(label, last, f"It contains {every}{note_unverified(saved)}")
+
+
+def describe_failed(saved: LastSnapshots) -> str:
+    """Name the repositories that failed verification."""
+    return f"{'Repository' if len(saved.failed) == 1 else 'Repositories'} {some(saved.failed)} failed verification"
+
+
+def note_unverified(saved: LastSnapshots) -> str:
+    """Return a sentence to append if a backup is unverified, or an empty string."""
+    return ". Its repository is unverified" if saved.unverified else ""

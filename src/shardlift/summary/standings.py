@@ -171,7 +171,9 @@ async def survey(service: Service, standing: Standing) -> Survey | None:
 
     async def ask(_last: Survey | None) -> Survey:
         async with service.backend.engine(standing.cluster) as engine:
-            return Survey.of(await engine.observe(backups=True, abandoned=standing.cluster.abandoned))
+            cluster = standing.cluster
+            seen = await engine.observe(backups=True, abandoned=cluster.abandoned, verifications=cluster.verifications)
+            return Survey.of(seen)
 
     if standing.seen.health is None:
         return None

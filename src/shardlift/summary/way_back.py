@@ -9,6 +9,7 @@ from shardlift.model import Cluster
 from shardlift.planning.snapshots import LastSnapshots
 from shardlift.planning.way_back import WayBack
 from shardlift.summary.data import Fact
+from shardlift.summary.facts import describe_failed, note_unverified
 from shardlift.summary.wording import roughly, text
 from shardlift.text.readable import some
 from shardlift.work.checking.reports import CheckReport
@@ -54,11 +55,17 @@ def from_snapshot(
         return Fact(label, "Unknown", "It requires a snapshot, and Shardlift could not list them", warns=True)
     if not saved.indices:
         return Fact(label, "Not needed", "There are no indices")
-    if len(saved.missing) == saved.indices:
-        return Fact(label, "No snapshot", "The upgrade cannot be undone", warns=True)
     if saved.missing:
-        verb = "is" if len(saved.missing) == 1 else "are"
-        why = f"{len(saved.missing):,} of {saved.indices:,} indices {verb} not in any snapshot: {some(saved.missing)}"
-        return Fact(label, "Incomplete", why, warns=True)
+        return Fact(label, *_describe_missing(saved, saved.missing), warns=True)
     age = text(", up to {} old", roughly((now - saved.oldest_at).total_seconds())) if saved.oldest_at else ""
-    return Fact(label, text("Every index is in a snapshot{}", age), f"Restore it {_PRICE}")
+    return Fact(label, text("Every index is in a snapshot{}", age), f"Restore it {_PRICE}{note_unverified(saved)}")
+
+
+def _describe_missing(saved: LastSnapshots, missing: Sequence[str]) -> tuple[str, str]:
+    """Return the verdict and the reason if some indices have no backup."""
+    if saved.failed:
+        return "No complete backup", describe_failed(saved)
+    if len(missing) == saved.indices:
+        return "No snapshot", "The upgrade cannot be undone"
+    verb = "is" if len(missing) == 1 else "are"
+    return "Incomplete", f"{len(missing):,} of {saved.indices:,} indices {verb} not in any snapshot: {some(missing)}"

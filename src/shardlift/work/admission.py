@@ -1,6 +1,7 @@
 """From a request to a stored task. Each task but a rollback or a rejection begins here: rules first, then hosts.
 
-1. Observe the cluster, ask the rules, and plan. A refusal is the answer, and no host has been changed.
+1. Verify the repositories, if the task relies on a snapshot. Observe the cluster, ask the rules, and plan. A refusal is
+   the answer, and no host has been changed.
 2. Download, inspect and rehearse, under the cluster lease.
 3. Observe again, ask all rules, and store the task. A refusal tidies the hosts, and stores nothing.
 
@@ -29,12 +30,14 @@ from shardlift.planning.plan.batches import why_alone
 from shardlift.planning.rules.archived_settings import removable_settings
 from shardlift.planning.rules.rule_input import RuleInput
 from shardlift.store.leases import Lease, Leases, despite_late_renewals
+from shardlift.store.snapshots import SnapshotStore
 from shardlift.store.store import Store, require_free, require_idle
 from shardlift.system.clock import Clock
 from shardlift.text.readable import folded
 from shardlift.work.checking.check import check_before_hosts, check_intent, check_rules
 from shardlift.work.checking.earlier_tasks import with_usual_time
 from shardlift.work.checking.reports import CheckReport
+from shardlift.work.repository_verification import RepositoryVerifier
 
 Keep = Callable[[Task], Awaitable[None]]
 
@@ -91,6 +94,7 @@ class Admission:
         require_free(cluster)
         intent = replace(intent, rehearse=intent.installs and intent.rehearse is not False)
         intent = await with_usual_time(self.store, cluster, intent)
+        cluster = await self.verify_backups(cluster, intent)
         hosts, draft = self.backend.hosts(cluster), None
         with self.activities.recording(cluster.id):
             if not intent.policy.operated and (hosts.inspects or (intent.installs and not hosts.prepares_at_once)):
@@ -108,6 +112,19 @@ class Admission:
 
             task = await (despite_late_renewals(attempt) if lease is None else attempt())
         return await self.store.task(task.id)
+
+    @needs(Right.RUN_TASKS)
+    async def verify_backups(self, cluster: Cluster, intent: Intent) -> Cluster:
+        """Verify the repositories if the task relies on a snapshot. Return the cluster with the results.
+
+        An upgrade with a downtime relies on one unless its hosts can save rollback data, which is not known yet.
+        """
+        with_downtime = intent.kind is TaskKind.UPGRADING and intent.policy.downtime
+        if cluster.busy_with or not (intent.backup_check or intent.snapshot_first or with_downtime):
+            return cluster
+        async with self.backend.engine(cluster) as engine:
+            verifier = RepositoryVerifier(SnapshotStore(self.store.database), self.clock, cluster, engine)
+            return replace(cluster, verifications=await verifier.verify_all())
 
     @needs(Right.RUN_TASKS)
     async def rehearse(self, cluster: Cluster, image: Image, intent: Intent) -> CheckReport:

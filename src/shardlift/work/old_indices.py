@@ -61,7 +61,8 @@ async def find_not_in_snapshot(backend: Backend, cluster: Cluster, names: Sequen
     if not names:
         return ()
     async with backend.engine(cluster) as engine:
-        return list_not_in_snapshot(names, await engine.observe(backups=True, abandoned=cluster.abandoned))
+        seen = await engine.observe(backups=True, abandoned=cluster.abandoned, verifications=cluster.verifications)
+        return list_not_in_snapshot(names, seen)
 
 
 async def rebuild_indices(ctx: JobContext, job: Job) -> None:

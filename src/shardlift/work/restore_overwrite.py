@@ -14,8 +14,9 @@ from http import HTTPStatus
 from shardlift.access.rights import Right, require
 from shardlift.engine.protocol import Engine
 from shardlift.errors import BusyError, EngineError, RefusedError, ShardliftError, UsageError
-from shardlift.model import Cluster, SnapshotState
+from shardlift.model import Cluster, Snapshot, SnapshotState
 from shardlift.model.restore import NameKind
+from shardlift.model.snapshot import VerificationStatus
 from shardlift.planning.restore import RestorePlan, describe_overwrite
 from shardlift.planning.restoring.selection import AUDIT_LOG, SECURITY_FEATURE, SYSTEM
 from shardlift.store.leases import Lease
@@ -32,6 +33,16 @@ _LOGIN_TIMEOUT_S = 60.0
 _SNAPSHOT_TIMEOUT_S = 1500.0  # less than the command line waits for a response
 # Failures that mean that the shard was lost before. Others, such as a full repository, would lose it now.
 _UNREADABLE = re.compile("not allocated|hasn't been started|corrupt|checksum", re.IGNORECASE)
+_UNRELIABLE = "the safety snapshot may fail to restore, because its repository failed verification"
+
+
+def list_safety_warnings(snapshot: Snapshot | None) -> tuple[str, ...]:
+    """Return a warning if the safety snapshot's repository did not pass verification. That never blocks a restore."""
+    if snapshot is None or snapshot.seen.verification is VerificationStatus.PASSED:
+        return ()
+    failed = snapshot.seen.verification is VerificationStatus.FAILED
+    problem = _UNRELIABLE if failed else "the safety snapshot's repository could not be verified"
+    return (f"{problem}: {snapshot.verification_error}",)
 
 
 @dataclass(frozen=True)
@@ -47,14 +58,19 @@ class Overwrite:
     taken: Mapping[str, NameKind]
     streams: Mapping[str, Sequence[str]]
 
-    async def prepare(self, confirm: str, patience: Patience | None) -> str | None:
-        """Check the confirmation, then snapshot what will be replaced. Return the snapshot's name, if there is one."""
+    async def prepare(self, confirm: str, patience: Patience | None, warnings: Sequence[str]) -> Snapshot | None:
+        """Check the confirmation, then snapshot what will be replaced. Return the safety snapshot, if there is one.
+
+        `warnings`: about the snapshot to restore. The operator sees them before confirming.
+        """
         if not self.plan.overwrites:
             return None
         require(Right.OVERWRITE)
         if confirm != self.target.name:
+            if failure := await self.snapshots.find_failure(self.target):
+                warnings = (*warnings, f"{_UNRELIABLE}: {failure}")
             raise UsageError(
-                describe_overwrite(self.plan, self.target.name),
+                ". Warning: ".join((describe_overwrite(self.plan, self.target.name), *warnings)),
                 field="confirm",
                 value=confirm or None,
                 remedy=f'send "confirm": "{self.target.name}"',
@@ -64,7 +80,7 @@ class Overwrite:
         name = f"before-restore-{self.clock.now():%Y%m%d-%H%M%S}-{secrets.token_hex(2)}"
         try:
             note = Note("Taken before a restore replaced these indices or the global state")
-            await self.snapshots.create_partial(self.lease, self.target, name, note, indices)
+            snapshot = await self.snapshots.create_partial(self.lease, self.target, name, note, indices)
         except NoRepositoryError as error:
             if self._is_new_cluster():
                 return None
@@ -72,7 +88,7 @@ class Overwrite:
         except EngineError as error:
             raise self._refusal("take the safety snapshot", error) from None
         await self._wait_for(name, patience)
-        return name
+        return snapshot
 
     async def _readable_indices(self) -> list[str]:
         """Return the indices for the safety snapshot.

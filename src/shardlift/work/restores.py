@@ -30,6 +30,7 @@ from shardlift.model.restore import (
     RestoreOrder,
     RestoreReport,
 )
+from shardlift.model.snapshot import VerificationStatus
 from shardlift.model.values import WrongValueError, listed
 from shardlift.model.values.renaming import Renaming
 from shardlift.planning.restore import (
@@ -50,7 +51,7 @@ from shardlift.text.readable import some
 from shardlift.text.remedy import advise
 from shardlift.work.admission import Patience
 from shardlift.work.restore_completion import Completion
-from shardlift.work.restore_overwrite import Overwrite
+from shardlift.work.restore_overwrite import Overwrite, list_safety_warnings
 from shardlift.work.snapshots import Snapshots, acting, check_indices, own_snapshot
 
 _FIRST_FEATURES_ONLY = Version(8, 0, 0)
@@ -187,7 +188,8 @@ class Restores:
             require_room(plan, target.name, nodes, settings)
             overwrite = Overwrite(self._snapshots, self._clock, engine, lease, target, plan, taken, streams)
             confirm = target.name if into and options.confirm == into else options.confirm
-            safety_snapshot = await overwrite.prepare(confirm, patience)
+            safety = await overwrite.prepare(confirm, patience, warnings)
+            warnings += list_safety_warnings(safety)
             order = _order(repository, snapshot.name, plan, renaming, contents)
             elsewhere = snapshot.foreign or saved is None or target.id != source.id
             completion = Completion(engine, lease, target, snapshot.name, saved, oldest, elsewhere)
@@ -199,7 +201,7 @@ class Restores:
                 everything = indices in {"", "*", NO_INDICES} and not renaming.pattern
                 report = await completion.run(followed, contents, self._clock.now(), everything=everything)
                 report = replace(report, warnings=(*warnings, *report.warnings))
-                return Begun(snapshot.name, target, followed, report, safety_snapshot)
+                return Begun(snapshot.name, target, followed, report, safety.seen.name if safety else None)
 
             return await _uninterrupted(restore())
 
@@ -207,10 +209,13 @@ class Restores:
         try:
             async with self._backend.engine(source) as engine:
                 repository, snapshot = await _found(source, engine, ref)
-                if histories := (await self._store.cluster(source.id)).abandoned:
+                current = await self._store.cluster(source.id)
+                if current.abandoned or current.verifications.results:
                     location = locate((await engine.repository_definitions()).get(repository, {}))
-                    marked = mark_unsafe(histories, location, await engine.snapshots(repository))
-                    snapshot = next((one for one in marked if one.name == snapshot.name), snapshot)
+                    if current.abandoned:
+                        marked = mark_unsafe(current.abandoned, location, await engine.snapshots(repository))
+                        snapshot = next((one for one in marked if one.name == snapshot.name), snapshot)
+                    (snapshot,) = current.verifications.mark(repository, location, [snapshot])
         except EngineError as error:
             if error.may_pass and target.id != source.id:
                 error.remedy = advise(
@@ -227,6 +232,8 @@ class Restores:
         """Return what Shardlift saved with the snapshot, and the warnings about the snapshot."""
         unsafe = "this snapshot is unsafe after a rollback: it may fail to restore, or contain discarded documents"
         warnings = [unsafe] if snapshot.unsafe else []
+        if snapshot.verification is VerificationStatus.FAILED:
+            warnings.append("this snapshot may fail to restore, because its repository failed verification")
         try:
             return await self._objects.load(source.project_id, snapshot.uuid), warnings
         except EncryptionError:

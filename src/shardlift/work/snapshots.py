@@ -11,7 +11,7 @@ import asyncio
 import re
 import uuid
 from collections.abc import AsyncIterator, Collection, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from dataclasses import replace
 from datetime import timedelta
 
@@ -29,9 +29,10 @@ from shardlift.model import FREQUENCIES, Cluster, Snapshot, SnapshotSeen, Snapsh
 from shardlift.model.abandoned_history import DIRECTORY_PREFIX, affected_since, locate, mark_unsafe, taken_since
 from shardlift.model.backups import REPOSITORY, Mount, own_repository
 from shardlift.model.cluster_objects import ClusterObjects
+from shardlift.model.snapshot import VerificationResult, VerificationStatus
 from shardlift.model.values import listed, spelled
 from shardlift.model.values.names import did_you_mean
-from shardlift.planning.rules.backups import rotation_remedy
+from shardlift.planning.rules.backups import repair_remedy, rotation_remedy
 from shardlift.store.encryption import EncryptionError
 from shardlift.store.leases import Held, Lease
 from shardlift.store.snapshot_objects import SnapshotObjectStore
@@ -43,6 +44,7 @@ from shardlift.text.printed import named
 from shardlift.text.readable import some
 from shardlift.text.remedy import advise
 from shardlift.work.repository_rotation import Rotation, rotate_repositories
+from shardlift.work.repository_verification import RepositoryVerifier
 
 _SNAPSHOTS_MAX = 500
 _KEEP_DAYS_MAX = 90
@@ -101,8 +103,13 @@ class Snapshots:
         """Return why no snapshot could begin, even once the cluster is free. Changes nothing."""
         try:
             async with self._backend.engine(cluster) as engine:
-                listed = await engine.snapshots(await _repository(cluster, engine, writes=True), ())
+                repository = await _repository(cluster, engine, writes=True)
+                listed = await engine.snapshots(repository, ())
                 await self._require_safe(cluster, engine)
+                if (recorded := await self._kept.verifications(cluster.id)).results:
+                    _require_working(
+                        cluster, repository, recorded.find_result(repository, await _location(cluster, engine))
+                    )
             await self._require_room(cluster, {one.name for one in listed})
         except (RefusedError, UsageError, EngineError) as error:
             return error
@@ -113,7 +120,8 @@ class Snapshots:
         """Start a snapshot and return while it runs. `indices`: names and patterns joined by commas; all by default.
 
         Raises UsageError for a name that is taken or malformed, BusyError while a task or another snapshot runs,
-        NoRepositoryError when the nodes have no folder for snapshots, and EngineError.
+        NoRepositoryError when the nodes have no folder for snapshots, RefusedError if the repository fails
+        verification, and EngineError.
         """
         note("snapshot.create", project_id=cluster.project_id, cluster_id=cluster.id)
         _check("name", name, _NAME, "use 4 to 64 lowercase letters, digits, - or _, starting with a letter")
@@ -134,11 +142,24 @@ class Snapshots:
     @needs(Right.TAKE_SNAPSHOTS)
     async def create_partial(
         self, lease: Lease, cluster: Cluster, name: str, about: Note, indices: Sequence[str]
-    ) -> None:
-        """Start a snapshot of the global state, and of all that is readable of these indices. Raises as `create`."""
+    ) -> Snapshot:
+        """Start a snapshot of the global state, and of all that is readable of these indices.
+
+        Raises as `create`, except that a failed verification only marks the snapshot.
+        """
         async with self._backend.engine(cluster) as engine:
             await self._require_safe(cluster, engine)
-            await self._create(lease, cluster, engine, name, about, indices=",".join(indices) or "-*", partial=True)
+            return await self._create(
+                lease, cluster, engine, name, about, indices=",".join(indices) or "-*", partial=True
+            )
+
+    @needs(Right.TAKE_SNAPSHOTS)
+    async def find_failure(self, cluster: Cluster) -> str:
+        """Verify the cluster's repository. Return why it fails, or an empty string if it passes or that is unknown."""
+        with suppress(NoRepositoryError, EngineError):
+            async with self._backend.engine(cluster) as engine:
+                return (await self._verify(cluster, engine, await _repository(cluster, engine, writes=True))).failure
+        return ""
 
     @needs(Right.TAKE_SNAPSHOTS)
     async def delete(self, cluster: Cluster, ref: str) -> None:
@@ -230,6 +251,13 @@ class Snapshots:
             )
             if taken.seen.unsafe:
                 _log.warning("automatic snapshot may not restore", snapshot=name, remedy=rotation_remedy(cluster.name))
+            if taken.seen.verification is VerificationStatus.FAILED:
+                _log.warning(
+                    "automatic snapshot may not restore, because its repository failed verification",
+                    snapshot=name,
+                    error=taken.verification_error,
+                    remedy=repair_remedy(cluster.name),
+                )
             _log.info("automatic snapshot", cluster=cluster.name, snapshot=name)
 
     async def _expire(self, lease: Lease, cluster: Cluster, engine: Engine, listed: tuple[Snapshot, ...]) -> None:
@@ -237,7 +265,8 @@ class Snapshots:
         before = self._clock.now() - timedelta(days=cluster.snapshots.keep_days)
         automatic = [one for one in listed if one.automatic]
         complete = [one for one in automatic if one.seen.state is SnapshotState.SUCCESS]
-        newest = complete[:1] + [one for one in complete if not one.seen.unsafe][:1]
+        safe = [one for one in complete if not (one.seen.unsafe or cluster.verifications.is_suspect(one.seen))]
+        newest = complete[:1] + safe[:1]
         for one in automatic:
             if one in newest or one.seen.started_at is None or one.seen.started_at >= before:
                 continue
@@ -283,6 +312,10 @@ class Snapshots:
         if kind_of(cluster.driver).created:
             await self._add_repository(lease, cluster, engine)
         await verify_repositories(engine, self._journal(lease), repository)
+        verification = await self._verify(cluster, engine, repository)
+        # Scheduled snapshots and restores go ahead, and so does an account that is not permitted to verify.
+        if not (about.automatic or partial or verification.skipped):
+            _require_working(cluster, repository, verification)
         # The note comes first: if the answer is lost or we crash, an automatic snapshot must still expire.
         await self._kept.write_note(cluster.id, name, about, names)
         objects = await _read_objects(cluster, engine)
@@ -301,15 +334,29 @@ class Snapshots:
         begun = await self._find(cluster, engine, name)
         if begun is None:
             raise EngineError(f"the engine accepted snapshot {name}, but does not list it", remedy="try again")
-        if objects is not None:
-            try:
-                await self._objects.save(
-                    cluster, begun.seen.uuid, objects, self._clock.now(), {one.uuid for one in listed}
-                )
-            except (EncryptionError, UsageError) as error:
-                _log.warning("cannot save templates and aliases", cluster=cluster.name, error=error.message)
-                objects = None
-        return replace(begun, skipped=(_ALL_OBJECTS,) if objects is None else objects.unreadable)
+        skipped = await self._save_objects(cluster, begun.seen, objects, listed)
+        recorded = await self._kept.update_verifications(
+            cluster.id, lambda known: known.add_snapshot(repository, begun.seen)
+        )
+        (seen,) = recorded.mark(repository, verification.location, [begun.seen])
+        return replace(begun, seen=seen, skipped=skipped)
+
+    async def _save_objects(
+        self, cluster: Cluster, snapshot: SnapshotSeen, objects: ClusterObjects | None, others: Sequence[SnapshotSeen]
+    ) -> tuple[str, ...]:
+        """Save the cluster's objects with the snapshot. Return those that could not be saved."""
+        if objects is None:
+            return (_ALL_OBJECTS,)
+        try:
+            await self._objects.save(cluster, snapshot.uuid, objects, self._clock.now(), {one.uuid for one in others})
+        except (EncryptionError, UsageError) as error:
+            _log.warning("cannot save templates and aliases", cluster=cluster.name, error=error.message)
+            return (_ALL_OBJECTS,)
+        return objects.unreadable
+
+    async def _verify(self, cluster: Cluster, engine: Engine, repository: str) -> VerificationResult:
+        verifier = RepositoryVerifier(self._kept, self._clock, cluster, engine)
+        return await verifier.verify(repository, await _location(cluster, engine))
 
     async def _delete(self, lease: Lease, cluster: Cluster, engine: Engine, snapshots: Sequence[Snapshot]) -> None:
         """Delete these snapshots, or none if an index needs one. Elasticsearch itself would delete it all the same."""
@@ -401,10 +448,16 @@ class Snapshots:
         except NoRepositoryError:
             return ()
         seen, notes = await asyncio.gather(engine.snapshots(repository, detailed), self._kept.notes(cluster.id))
-        if histories := (await self._store.cluster(cluster.id)).abandoned:
-            seen = tuple(mark_unsafe(histories, await _location(cluster, engine), seen))
+        current, error = await self._store.cluster(cluster.id), ""
+        if current.abandoned or current.verifications.results:
+            location = await _location(cluster, engine)
+            seen = tuple(
+                current.verifications.mark(repository, location, mark_unsafe(current.abandoned, location, seen))
+            )
+            if result := current.verifications.find_result(repository, location):
+                error = result.skipped or result.failure
         none = Note()
-        found = [_snapshot(cluster, one, none if one.foreign else notes.get(one.name, none)) for one in seen]
+        found = [_snapshot(cluster, one, none if one.foreign else notes.get(one.name, none), error) for one in seen]
         return tuple(sorted(found, key=_started_s, reverse=True))
 
     def _acting(self, cluster: Cluster) -> AbstractAsyncContextManager[tuple[Engine, Lease]]:
@@ -461,6 +514,14 @@ async def _read_objects(cluster: Cluster, engine: Engine) -> ClusterObjects | No
         return None
 
 
+def _require_working(cluster: Cluster, repository: str, verification: VerificationResult | None) -> None:
+    if verification and verification.failure:
+        raise RefusedError(
+            f"repository {named(repository)} failed verification: {verification.failure}",
+            remedy=repair_remedy(cluster.name),
+        )
+
+
 def _require_unneeded(snapshot: SnapshotSeen, mounts: Sequence[Mount]) -> None:
     if indices := [named(mount.index) for mount in mounts if mount.needs(snapshot)]:
         raise RefusedError(
@@ -497,9 +558,10 @@ async def _location(cluster: Cluster, engine: Engine) -> str:
     return locate(definition) if definition else ""
 
 
-def _snapshot(cluster: Cluster, seen: SnapshotSeen, about: Note) -> Snapshot:
+def _snapshot(cluster: Cluster, seen: SnapshotSeen, about: Note, verification_error: str = "") -> Snapshot:
     """Ids follow from names, which are unique in a repository, so nothing must be stored for them."""
-    return Snapshot(str(uuid.uuid5(uuid.UUID(cluster.id), seen.name)), about.description, about.automatic, seen)
+    snapshot_id = str(uuid.uuid5(uuid.UUID(cluster.id), seen.name))
+    return Snapshot(snapshot_id, about.description, about.automatic, seen, verification_error=verification_error)
 
 
 def _started_s(snapshot: Snapshot) -> float:

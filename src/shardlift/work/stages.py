@@ -16,6 +16,7 @@ from shardlift.model import Cluster, Finding, Image, Severity, SnapshotState, Ta
 from shardlift.model.finding import FindingTag
 from shardlift.model.job import Job, JobStatus
 from shardlift.model.requests import upgrade_intent
+from shardlift.model.snapshot import VerificationStatus
 from shardlift.planning.rules.lists import HOST_RULES
 from shardlift.store.database import StoreError
 from shardlift.text.remedy import Remedy, advise
@@ -99,12 +100,13 @@ async def _snapshot(ctx: JobContext, name: str, image: Image) -> Wait | None:
             ),
             AGAIN_S,
         )
-    if found.seen.state is SnapshotState.SUCCESS:
+    discounted = found.seen.verification is VerificationStatus.FAILED
+    if found.seen.state is SnapshotState.SUCCESS and not discounted:
         return None
     reason = advise(
         "its snapshot {} is {}; remedy: fix the cause, then run `shardlift snapshot delete {} {}` to take a new one",
         name,
-        found.seen.state,
+        "in a repository that failed verification" if discounted else found.seen.state,
         ctx.cluster.name,
         name,
     )

@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+import json
+import re
+from pathlib import Path
+
 from shardlift.cli.commands import snapshots
 
 
@@ -55,3 +59,23 @@ def test_replacing_an_index_needs_yes_without_a_terminal(books) -> None:
     code, result, _ = books(*restore, "--yes", "--json")
     assert (code, result["status"], result["replaced"]) == (0, "SUCCESS", ["index-1"])
     assert result["safety_snapshot"] in books("snapshot", "list", "books")[1]
+
+
+def _change_simulation(home: Path, **state: bool) -> None:
+    (file,) = (home / "sim").glob("*.json")
+    text = file.read_text()
+    for name, value in state.items():
+        text, count = re.subn(rf'(?<="{name}":) ?(true|false)', json.dumps(value), text)
+        assert count == 1
+    file.write_text(text)
+
+
+def test_only_a_failed_verification_changes_the_exit_code(books, fast_home: Path) -> None:
+    _change_simulation(fast_home, may_verify=False, repository_shared=False)
+    code, taken, err = books("snapshot", "create", "books", "--name", "first", "--json")
+    assert (code, taken["verification"], "cluster:admin/repository/verify" in err) == (0, "unverified", True)
+    _change_simulation(fast_home, may_verify=True)
+    assert books("snapshot", "create", "books", "--name", "second")[0] == 3
+    assert "failed verification" in books("snapshot", "list", "books")[1]
+    code, report, _ = books("check", "books", "--to", "opensearch:3.4.0", "--json")
+    assert (code, report["snapshots"]["failed_repositories"]) == (0, ["shardlift"])

@@ -92,8 +92,10 @@ class Prod:
         await self.rest("POST", f"/{index}/_doc?refresh=true", {"of": index})
 
     async def findings(self) -> list[Finding]:
+        """Omit the warning that a snapshot is unverified, which test_repository_verification.py covers."""
         asked = UpgradeRequest(self.world.cluster.id, self.target, backup_check=True, policy=Policy(by_hand=True))
-        return [one for one in (await self.world.service.check(asked)).findings if one.rule == "indices_backed_up"]
+        found = (await self.world.service.check(asked)).findings
+        return [one for one in found if one.rule == "indices_backed_up" and not one.reason.endswith("is unverified")]
 
     async def blocked(self) -> Finding:
         (found,) = [one for one in await self.findings() if one.severity is Severity.BLOCK]

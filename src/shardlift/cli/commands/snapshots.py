@@ -18,6 +18,7 @@ from shardlift.cli.display.restores import followed, print_outcome, print_standi
 from shardlift.cli.options.common import ClusterRef
 from shardlift.errors import EngineError, NotFoundError, ShardliftError, UsageError
 from shardlift.model import SnapshotState
+from shardlift.model.snapshot import VerificationStatus
 from shardlift.summary.wording import sentence
 from shardlift.text.printed import command, named
 from shardlift.text.readable import counted, moment
@@ -27,6 +28,10 @@ app = typer.Typer(no_args_is_help=True)
 _LOOK_S = 1.0
 _ENDS = {"ok": "SUCCESS", "trouble": "FAILED"}
 _STATES: Mapping[str, str] = {SnapshotState.RUNNING: "in progress", SnapshotState.SUCCESS: "complete"}
+_VERIFICATIONS: Mapping[str, str] = {
+    VerificationStatus.FAILED: ", failed verification",
+    VerificationStatus.UNVERIFIED: ", unverified",
+}
 
 
 @app.command("create")
@@ -42,13 +47,18 @@ def create(
     ] = False,
     as_json: AsJson = False,
 ) -> None:
-    """Take a snapshot and wait for it. Exits with code 1 if it fails, is incomplete or is unsafe after a rollback."""
+    """Take a snapshot and wait for it. Exits with code 1 if it fails, is incomplete or is unsafe after a rollback.
+
+    It first verifies the repository, and exits with code 3 if that fails.
+    """
     client = client_of(context)
     called = name or f"snapshot-{datetime.now(UTC):%Y%m%d-%H%M%S}"
     body = {"name": called, "description": description, "indices": indices}
     taken = client.post("clusters", cluster, "snapshots", body=body)
     if skipped := taken.get("skipped"):
         say(f"warning: could not save the {' and '.join(skipped)}; see `shardlift docs restore#permissions`")
+    if error := taken.get("verification_error"):
+        say(f"warning: could not verify the repository: {error}; see `shardlift docs snapshots#verification`")
     while taken["state"] == SnapshotState.RUNNING and not no_wait:  # the engine ends each snapshot
         client.sleep(_LOOK_S)
         taken = _found(taken, client.get("clusters", cluster, "snapshots")["snapshots"])
@@ -56,7 +66,7 @@ def create(
         print_json(taken | ({"skipped": skipped} if skipped else {}))
     else:
         _answer(taken, cluster)
-    if taken["state"] in {SnapshotState.PARTIAL, SnapshotState.FAILED} or taken.get("unsafe"):
+    if taken["state"] in {SnapshotState.PARTIAL, SnapshotState.FAILED} or taken.get("unsafe") or _is_discounted(taken):
         raise typer.Exit(1)
 
 
@@ -198,6 +208,10 @@ def _answer(snapshot: Document, cluster: str) -> None:
         sheet.headline("trouble", f"The snapshot {name} does not count as a backup.")
         sheet.text("It may reuse files from a rolled-back upgrade. Rotate the repository, then take a new snapshot:")
         sheet.command(command("shardlift snapshot rotate {}", cluster))
+    elif _is_discounted(snapshot):
+        sheet.headline("trouble", f"The snapshot {name} does not count as a backup.")
+        sheet.text("Its repository failed verification, and has not passed since:")
+        sheet.command("shardlift docs snapshots#verification")
     elif state == SnapshotState.RUNNING:
         sheet.headline("running", f"Taking the snapshot {name} of {indices}.")
         sheet.text("Check its progress:").command(command("shardlift snapshot list {}", cluster))
@@ -209,8 +223,14 @@ def _answer(snapshot: Document, cluster: str) -> None:
     sheet.print()
 
 
+def _is_discounted(snapshot: Document) -> bool:
+    return bool(snapshot.get("verification") == VerificationStatus.FAILED)
+
+
 def _state(snapshot: Document) -> str:
     missing = f"{snapshot['failed_shards']} of {counted(snapshot['shards'], 'shard')} missing"
     words = _STATES.get(snapshot["state"], snapshot["state"].lower())
     words += ", unsafe after rollback" if snapshot.get("unsafe") else ""
+    if snapshot["state"] == SnapshotState.SUCCESS:
+        words += _VERIFICATIONS.get(snapshot.get("verification", ""), "")
     return f"{words}, {missing}" if snapshot["failed_shards"] else words

@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Iterator
 from datetime import timedelta
 
-from shardlift.model import ADOPTED, SSH, EngineKind, Finding, Observation, TaskKind, Version
+from shardlift.model import ADOPTED, SSH, EngineKind, Finding, Observation, RepositorySeen, TaskKind, Version
 from shardlift.model.backups import own_repository
 from shardlift.model.cluster import COMPOSE, COMPOSE_SSH, HERE
 from shardlift.model.finding import FindingTag
@@ -16,6 +16,7 @@ from shardlift.text.readable import counted, some
 from shardlift.text.remedy import advise
 
 _BACKUP_AGE_MAX = timedelta(days=2)
+_ADOPTED_DRIVERS = frozenset({ADOPTED, SSH, HERE, COMPOSE, COMPOSE_SSH})
 _CLOSED_SHARDS = Version(7, 2, 0)  # before, a snapshot with a closed index fails
 
 
@@ -26,6 +27,9 @@ def indices_backed_up(rule_input: RuleInput) -> Iterator[Finding]:
     read-only. The rule warns if the latest snapshot of an index is older than two days or is missing shards. It also
     warns about each broken or slow repository, and counts only the others. After a rollback, snapshots that may contain
     files from the rolled-back upgrade do not count, and the rule warns about their repository.
+
+    A snapshot also does not count if its repository failed verification. A check uses the recorded result, and warns if
+    a snapshot is unverified. An upgrade verifies the repositories first.
     """
     if not rule_input.backup_check:
         return
@@ -71,6 +75,7 @@ def snapshot_needed(rule_input: RuleInput, without: str) -> Iterator[Finding]:
             remedy=_take(rule_input),
         )
     for one in seen.repositories:
+        yield from _verification_warnings(rule_input, one)
         if one.unsafe:
             yield warns(
                 reason=f"new snapshots in repository {named(one.name)} do not count as backups",
@@ -83,6 +88,47 @@ def snapshot_needed(rule_input: RuleInput, without: str) -> Iterator[Finding]:
                 evidence=one.problem,
                 remedy="repair its storage; if the engine has disabled the repository, register it again",
             )
+
+
+def _verification_warnings(rule_input: RuleInput, repository: RepositorySeen) -> Iterator[Finding]:
+    result, name = repository.verification, named(repository.name)
+    if result and result.failure:
+        yield warns(
+            reason=f"repository {name} failed verification, so its snapshots do not count",
+            evidence=f"{result.failure}{result.skipped and f'; the latest attempt could not run: {result.skipped}'}",
+            remedy=_repair(rule_input, repository),
+        )
+    elif repository.unverified and result and result.skipped:
+        yield warns(
+            reason=f"repository {name} could not be verified",
+            evidence=result.skipped,
+            remedy=advise(
+                "after a timeout, try again when no snapshot is running. If the account lacks the privilege, grant it "
+                "the role from `shardlift cluster role {} --upgrade`",
+                rule_input.cluster.engine,
+            ),
+        )
+    elif repository.unverified:
+        yield warns(
+            reason=f"repository {name} is unverified",
+            evidence="Shardlift has not verified it since the snapshot was taken, and a check writes no test files",
+            remedy="none is needed: the upgrade verifies the repository before it starts",
+        )
+
+
+def repair_remedy(cluster: str) -> str:
+    """Return how to get a restorable snapshot after the cluster's own repository failed verification."""
+    return advise(
+        "give all nodes write access to the same storage; if snapshots were taken without it, register the repository "
+        "at an empty location. Then verify it again with `shardlift snapshot create {}`",
+        cluster,
+    )
+
+
+def _repair(rule_input: RuleInput, repository: RepositorySeen) -> str:
+    if rule_input.cluster.id and repository == _find_own_repository(rule_input):
+        return repair_remedy(rule_input.cluster.name)
+    return "register the repository at an empty location that all nodes can write to, and take a new snapshot"
 
 
 def rotation_remedy(cluster: str) -> str:
@@ -120,6 +166,9 @@ def _why_missing(seen: Observation, missing: list[str]) -> str:
     ]
     if uncounted := list(dict.fromkeys(seen.uncounted[name] for name in missing if name in seen.uncounted)):
         said.append(some(uncounted))
+    failures = (one.verification.failure for one in seen.repositories if one.verification and one.failed)
+    if failure := next(failures, ""):  # a refusal shows no warnings
+        said.append(failure)
     if read_only := [one.name for one in seen.repositories if one.read_only]:
         said.append(f"read-only repositories do not count: {some(read_only)}")
     return "; ".join(said)
@@ -127,22 +176,32 @@ def _why_missing(seen: Observation, missing: list[str]) -> str:
 
 def _has_own_repository(rule_input: RuleInput) -> bool:
     """Return whether Shardlift itself can take a snapshot. A cluster without an id is one that it does not know."""
+    cluster, own = rule_input.cluster, _find_own_repository(rule_input)
+    if not cluster.id or cluster.driver not in _ADOPTED_DRIVERS:
+        return bool(cluster.id) and not (own and (own.unsafe or own.failed))
+    return own is not None and _works(own)
+
+
+def _find_own_repository(rule_input: RuleInput) -> RepositorySeen | None:
     cluster = rule_input.cluster
-    if not cluster.id or cluster.driver not in {ADOPTED, SSH, HERE, COMPOSE, COMPOSE_SSH}:
-        own = own_repository(rule_input.seen.repositories, "")
-        return bool(cluster.id) and not (own and own.unsafe)
-    own = own_repository(rule_input.seen.repositories, cluster.snapshots.bucket)
-    return own is not None and not (own.read_only or own.problem or own.unsafe)
+    bucket = cluster.snapshots.bucket if cluster.driver in _ADOPTED_DRIVERS else ""
+    return own_repository(rule_input.seen.repositories, bucket)
+
+
+def _works(repository: RepositorySeen) -> bool:
+    return not (repository.read_only or repository.problem or repository.unsafe or repository.failed)
 
 
 def _take(rule_input: RuleInput) -> str:
     """Return how to take a snapshot of all indices, into a repository that works."""
     cluster, seen = rule_input.cluster, rule_input.seen
-    working = [one for one in seen.repositories if not (one.read_only or one.problem or one.unsafe)]
+    working = [one for one in seen.repositories if _works(one)]
     if _has_own_repository(rule_input):
         return advise("run `shardlift snapshot create {}`", cluster.name)
     if not working and any(one.unsafe for one in seen.repositories):
         return rotation_remedy(cluster.name)
+    if not working and (failed := next((one for one in seen.repositories if one.failed), None)):
+        return _repair(rule_input, failed)
     if not working:
         return advise("register a working repository (`shardlift docs snapshots`), and take a snapshot")
     used = Counter(one.repository for one in seen.backups.values())

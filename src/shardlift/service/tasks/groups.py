@@ -85,9 +85,13 @@ class Groups:
         via: Sequence[str] = (),
         *,
         snapshot: bool = False,
+        verify: bool = False,
         tell: Callable[[int], None] = lambda _number: None,
     ) -> tuple[Checked, ...]:
-        """Check the clusters, a few at once. Changes nothing. `tell` gets the number of those that are checked."""
+        """Check the clusters, a few at once. `tell` gets the number of those that are checked.
+
+        Changes nothing, unless `verify` is set: then it first verifies the repositories that the upgrades rely on.
+        """
         clusters = [await self._store.cluster(one.cluster_id) for one in requests]
         require_group(clusters)
         turns, ended = asyncio.Semaphore(_AT_ONCE), list[str]()
@@ -96,6 +100,8 @@ class Groups:
             async with turns:
                 try:
                     await self._paths.require_none(cluster)
+                    if verify:
+                        cluster = await self._paths.verify_backups(cluster, request, snapshot=snapshot)
                     unrehearsed = replace(request, rehearse=None)  # each hop has its rehearsal when it begins
                     found = Checked(cluster, await self.check_cluster(cluster, unrehearsed, via, snapshot=snapshot))
                 except ShardliftError as error:
@@ -121,7 +127,7 @@ class Groups:
         """
         for request in requests:
             permit_job(request, reindex=reindex)
-        found = await self.check(requests, via, snapshot=snapshot)
+        found = await self.check(requests, via, snapshot=snapshot, verify=True)
         if stuck := [one for one in found if not one.ready]:
             note("route.begin", project_id=stuck[0].cluster.project_id, cluster_id=stuck[0].cluster.id)
             raise _refusal(stuck, alone=len(found) == 1)

@@ -126,6 +126,7 @@ class UpgradePaths:
         permit_job(request, reindex=reindex)
         require_hands(cluster, self._backend.hosts(cluster), request.policy, request.strategy or cluster.strategy)
         await self.require_none(cluster)
+        cluster = await self.verify_backups(cluster, request)
         report = await self.plan(cluster, request, via)
         if report.blocking:
             hops = len(report.hops)
@@ -144,6 +145,12 @@ class UpgradePaths:
         )
         note("route.begin", task_id=task.id)
         return await self.newest(cluster)
+
+    @needs(Right.RUN_TASKS)
+    async def verify_backups(self, cluster: Cluster, request: UpgradeRequest, *, snapshot: bool = False) -> Cluster:
+        """Verify the repositories that the upgrade relies on, so that its check does not use an outdated result."""
+        intent = replace(upgrade_intent(cluster, request), snapshot_first=snapshot)
+        return await self._admission.verify_backups(cluster, intent)
 
     @needs(Right.RUN_TASKS)
     async def queue(

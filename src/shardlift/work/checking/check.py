@@ -157,7 +157,9 @@ def _file_changes(diffs: Mapping[str, tuple[str, ...]]) -> tuple[FileChange, ...
 
 async def _seen(engine: Engine, cluster: Cluster, clock: Clock, *, readiness: bool) -> Observation:
     try:
-        return await observe(engine, clock, readiness=readiness, abandoned=cluster.abandoned)
+        return await observe(
+            engine, clock, readiness=readiness, abandoned=cluster.abandoned, verifications=cluster.verifications
+        )
     except EngineError as error:
         raise RefusedError(
             f"cluster {cluster.name} is not responding: {error.message}", remedy="start its nodes, then try again"

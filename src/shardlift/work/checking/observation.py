@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from functools import partial
 
 from shardlift.engine.protocol import Engine
 from shardlift.errors import EngineError
 from shardlift.model import EngineKind, Observation
 from shardlift.model.abandoned_history import AbandonedHistory
+from shardlift.model.verification import NO_VERIFICATIONS, Verifications
 from shardlift.planning.new_copies import must_observe_again, without_new_indices
 from shardlift.system.clock import Clock
 
@@ -16,14 +18,20 @@ _SECURITY = ("opensearch-security", "opendistro_security")
 
 
 async def observe(
-    engine: Engine, clock: Clock, *, readiness: bool, abandoned: tuple[AbandonedHistory, ...] = ()
+    engine: Engine,
+    clock: Clock,
+    *,
+    readiness: bool,
+    abandoned: tuple[AbandonedHistory, ...] = (),
+    verifications: Verifications = NO_VERIFICATIONS,
 ) -> Observation:
     """Return all that the rules of a check need, without new indices. Some clusters create one every few seconds."""
-    seen = await engine.observe(readiness=readiness, backups=True, abandoned=abandoned)
+    read = partial(engine.observe, readiness=readiness, backups=True, abandoned=abandoned, verifications=verifications)
+    seen = await read()
     if not must_observe_again(seen):
         return seen
     await clock.sleep(_AGAIN_S)
-    return without_new_indices(seen, await engine.observe(readiness=readiness, backups=True, abandoned=abandoned))
+    return without_new_indices(seen, await read())
 
 
 async def with_privileges(engine: Engine, seen: Observation) -> Observation:

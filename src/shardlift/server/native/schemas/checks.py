@@ -180,6 +180,12 @@ class LastSnapshotsDocument(Document):
     missing: list[str] | None = Field(description="Indices without a complete snapshot; null if unknown")
     oldest: str | None = Field(description="The index whose newest snapshot is the oldest; null if unknown")
     oldest_at: Moment | None = Field(description="ISO 8601, UTC; when that snapshot ended")
+    failed_repositories: list[str] = read_from(
+        "failed", "Repositories that failed their latest verification; their snapshots do not count"
+    )
+    unverified_repositories: list[str] = read_from(
+        "unverified", "Repositories with snapshots that count, but that no verification has covered"
+    )
 
 
 class CheckAnswer(Document):

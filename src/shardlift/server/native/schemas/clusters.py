@@ -125,6 +125,13 @@ class SnapshotDocument(Document):
     unsafe: bool = read_from(
         "seen.unsafe", "Whether it may contain files from a rolled-back upgrade, and so does not count as a backup"
     )
+    verification: str = read_from(
+        "seen.verification",
+        "Its repository's verification: `passed`, `unverified`, or `failed`, which does not count as a backup",
+    )
+    verification_error: str = Field(
+        description="Why the repository's latest verification failed or could not run; otherwise empty"
+    )
     indices: list[str] = read_from("seen.indices", "Names of the indices in it")
     shards: int = read_from("seen.shards", "Total number of shards")
     failed_shards: int = read_from("seen.failed_shards", "Number of missing shards")

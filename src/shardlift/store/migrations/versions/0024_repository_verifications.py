@@ -1,0 +1,13 @@
+"""The results of snapshot repository verifications"""
+
+from __future__ import annotations
+
+import sqlalchemy as sa
+from alembic import op
+
+revision = "0024"
+down_revision = "0023"
+
+
+def upgrade() -> None:
+    op.add_column("cluster", sa.Column("repository_verifications", sa.Text(), nullable=True))

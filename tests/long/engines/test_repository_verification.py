@@ -1,0 +1,95 @@
+"""Three real nodes that each use their own directory as the snapshot repository."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+from pathlib import Path
+from typing import Any
+
+import httpx
+import pytest
+
+from tests.engine.cluster import RealCluster, real_cluster
+from tests.engine.repositories import add_private_directory
+
+pytestmark = pytest.mark.timeout(1500)
+
+_TO = ("--to", "opensearch:3.4.0", "--backup-check")
+_WAIT = "?wait_for_completion=true"
+
+
+async def _boot(cluster: RealCluster) -> None:
+    await cluster.create()
+    for node in cluster.nodes:
+        add_private_directory(cluster.yml(node), cluster.home / f"private-{node.name}")
+    await cluster.start_first(*cluster.nodes)
+
+
+def _backup_findings(document: dict[str, Any]) -> list[str]:
+    return sorted(one["severity"] for one in document["findings"] if one["rule"] == "indices_backed_up")
+
+
+def _share_directory(cluster: RealCluster, master: str) -> None:
+    """Repair the repository as an operator might: mount the master's directory on the other nodes."""
+    for node in cluster.nodes:
+        if node.name != master:
+            directory = cluster.home / f"private-{node.name}" / "backups"
+            shutil.rmtree(directory)
+            directory.symlink_to(cluster.home / f"private-{master}" / "backups")
+
+
+async def test_a_snapshot_in_unshared_directories_is_not_a_backup(shardlift) -> None:
+    async def run(*words: str) -> tuple[int, Any, str]:
+        return await asyncio.to_thread(shardlift, *words)
+
+    async def list_snapshots() -> dict[str, tuple[str, str]]:
+        listed = (await run("snapshot", "list", "prod", "--json"))[1]["snapshots"]
+        return {one["name"]: (one["state"], one["verification"]) for one in listed}
+
+    async with (
+        real_cluster(boot=_boot) as cluster,
+        httpx.AsyncClient(base_url=cluster.nodes[0].url, timeout=120) as rest,
+    ):
+        await rest.put("/orders?wait_for_active_shards=all", json={"settings": {"number_of_shards": 3}})
+        for number in range(30):
+            (await rest.put(f"/orders/_doc/{number}", json={"number": number})).raise_for_status()
+        # The registration fails its verification, but the engine keeps it, and reports successful snapshots.
+        registered = await rest.put("/_snapshot/main", json={"type": "fs", "settings": {"location": "backups"}})
+        assert registered.json()["error"]["type"] == "repository_verification_exception"
+        assert (await rest.put(f"/_snapshot/main/nightly{_WAIT}")).json()["snapshot"]["state"] == "SUCCESS"
+        assert (await run("cluster", "adopt", "prod", cluster.nodes[0].url))[0] == 0
+
+        unverified = await run("check", "prod", *_TO, "--json")
+        created = await run("snapshot", "create", "prod", "--name", "manual")
+        checked = await run("check", "prod", *_TO, "--json")
+        upgraded = await run("upgrade", "prod", *_TO, "--by-hand", "--json")
+        assert [one[0] for one in (unverified, created, checked, upgraded)] == [0, 3, 3, 3]
+        assert _backup_findings(unverified[1]) == ["warn"]
+        assert _backup_findings(checked[1]) == ["block", "warn"]
+        assert "block" in _backup_findings(upgraded[1])
+        master = (await rest.get("/_cat/master?h=node")).text.strip()
+        others = ", ".join(node.name for node in cluster.nodes if node.name != master)
+        assert f"failed verification: {others} cannot read" in created[2]
+        assert await list_snapshots() == {"nightly": ("SUCCESS", "failed")}
+
+        # Verification passes after the repair, but the earlier snapshot still lacks the other nodes' shards.
+        _share_directory(cluster, master)
+        code, refused, _ = await run("upgrade", "prod", *_TO, "--by-hand", "--json")
+        assert (code, "block" in _backup_findings(refused)) == (3, True)
+        assert (await run("check", "prod", *_TO, "--json"))[1]["snapshots"]["failed_repositories"] == []
+        code, restored, _ = await run("snapshot", "restore", "prod", "nightly", "--rename", "broken-*", "--json")
+        assert (code, restored["status"]) == (1, "FAILED")
+        assert any("failed verification" in one for one in restored["warnings"])
+        (await rest.delete("/broken-orders")).raise_for_status()
+
+        # The remedy: an empty location that all nodes share, and a new snapshot.
+        shared = Path(await cluster.driver.snapshot_folder(cluster.nodes[0])) / "new"
+        moved = await rest.put("/_snapshot/main", json={"type": "fs", "settings": {"location": str(shared)}})
+        moved.raise_for_status()
+        assert (await run("snapshot", "create", "prod", "--name", "manual"))[0] == 0
+        assert await list_snapshots() == {"manual": ("SUCCESS", "passed")}
+        code, report, _ = await run("check", "prod", *_TO, "--json")
+        assert (code, _backup_findings(report)) == (0, [])
+        assert (await run("snapshot", "restore", "prod", "manual", "--rename", "restored-*"))[0] == 0
+        assert (await rest.get("/restored-orders/_count")).json()["count"] == 30
