@@ -27,6 +27,7 @@ from shardlift.model.abandoned_history import AbandonedHistory, affected_since, 
 from shardlift.model.backups import Mount, Restore, mounts, with_backups
 from shardlift.model.verification import NO_VERIFICATIONS, Verifications, describe_unshared
 from shardlift.system.cache import Cache
+from shardlift.system.deadlines import active_timeout
 from shardlift.text.printed import request
 
 T = TypeVar("T")
@@ -230,7 +231,7 @@ class RestSnapshots(ABC):
     async def _survey(self, listing: _Listing, seen: Observation, restored: Mapping[str, Restore]) -> None:
         """Read the repository as far as it answers in time. Note why if that is not all."""
         try:
-            async with asyncio.timeout(self.repository_s):
+            async with active_timeout(self.repository_s):
                 await self._find_newest(listing, seen, restored)
         except TimeoutError:
             what = (

@@ -17,6 +17,7 @@ from shardlift.model.snapshot import VerificationResult
 from shardlift.model.verification import Verifications
 from shardlift.store.snapshots import SnapshotStore
 from shardlift.system.clock import Clock
+from shardlift.system.deadlines import active_timeout
 
 _TIMEOUT_S = 20.0  # a CSS client waits 50 s for its response
 _RETRY_DELAY_S = 1.0
@@ -36,7 +37,7 @@ class RepositoryVerifier:
         result = VerificationResult(location, self.clock.now())
         snapshots: tuple[SnapshotSeen, ...] = ()
         try:
-            async with asyncio.timeout(_TIMEOUT_S):
+            async with active_timeout(_TIMEOUT_S):
                 snapshots = await self.engine.snapshots(repository, ())
                 if await self.engine.verify_repository(repository):
                     # It also fails if a node leaves the cluster at that moment.
@@ -54,7 +55,7 @@ class RepositoryVerifier:
     async def verify_all(self) -> Verifications:
         """Verify all writable repositories in parallel. Return the cluster's records."""
         try:
-            async with asyncio.timeout(_TIMEOUT_S):
+            async with active_timeout(_TIMEOUT_S):
                 locations = await writable_locations(self.engine)
         except (EngineError, TimeoutError):  # the rules report an unreachable cluster and unreadable repositories
             return self.cluster.verifications

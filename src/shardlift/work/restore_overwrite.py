@@ -22,6 +22,7 @@ from shardlift.planning.restoring.selection import AUDIT_LOG, SECURITY_FEATURE, 
 from shardlift.store.leases import Lease
 from shardlift.store.snapshots import Note
 from shardlift.system.clock import Clock
+from shardlift.system.deadlines import Deadline
 from shardlift.text.printed import command, named, request
 from shardlift.text.readable import some
 from shardlift.text.remedy import advise
@@ -123,8 +124,8 @@ class Overwrite:
 
     async def wait_for_login(self) -> None:
         """Wait a minute at most. While the security index is being restored, the cluster rejects its native users."""
-        end_s = self.clock.elapsed_s() + _LOGIN_TIMEOUT_S
-        while SECURITY_FEATURE in self.plan.feature_states and self.clock.elapsed_s() < end_s:
+        deadline = Deadline(_LOGIN_TIMEOUT_S, self.clock.elapsed_s)
+        while SECURITY_FEATURE in self.plan.feature_states and not deadline.missed():
             with suppress(EngineError):
                 restored = (await self.engine.restores.seen()).restored
                 if not any(one.left for one in restored if one.index.startswith(".security")):
@@ -152,10 +153,11 @@ class Overwrite:
 
     async def _wait_for(self, name: str, patience: Patience | None) -> None:
         left_s = _SNAPSHOT_TIMEOUT_S if patience is None else patience.until - asyncio.get_running_loop().time()
-        end_s, listing = self.clock.elapsed_s() + left_s, command("shardlift snapshot list {}", self.target.name)
+        deadline = Deadline(left_s, self.clock.elapsed_s)
+        listing = command("shardlift snapshot list {}", self.target.name)
         repository, snapshot = await own_snapshot(self.target, self.engine, name)
         while snapshot.state is SnapshotState.RUNNING:
-            if self.clock.elapsed_s() > end_s:
+            if deadline.missed():
                 raise BusyError(
                     f"the safety snapshot {name} is still running, so nothing was replaced",
                     remedy=advise(
