@@ -28,7 +28,7 @@ def test_a_restart_is_blocked_and_an_upgrade_rolls_back_to_the_running_version(
         assert all(part in refusal for part in ("[node_can_start]", VERSION, f"--to opensearch:{TARGET}"))
         assert (start_times(books), versions_of(books)) == (started, [VERSION])
 
-        operator.run(*_UPGRADE)
+        assert f"rehearsing the start with opensearch:{TARGET}" in operator.run(*_UPGRADE)
         assert versions_of(books) == [TARGET]
         books.call("PUT", "/books/_doc/after", {}).raise_for_status()
         operator.run("task", "rollback", "books", "--yes", "--no-rehearse", "--watch")

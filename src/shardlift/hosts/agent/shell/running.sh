@@ -55,7 +55,7 @@ list_package_defaults() { # print the unit and configuration files that are stil
     printf '%s\n' "$listed" | while read -r file digest; do
         test -z "$file" || is_edited "$file" "$digest" || echo "$file"
     done
-    file=$(show FragmentPath)
+    file=$(readlink -f -- "$(show FragmentPath)") # systemd can show /lib for /usr/lib, which has the saved file
     case $listed in *"$file "*) ;; *) test -n "$(unpackaged "$file")" || echo "$file" ;; esac
 }
 
