@@ -312,7 +312,7 @@ class Engine(Protocol):
 
         Store the definition first, because a crash can leave the repository unregistered. One that the engine does not
         let go, because indices use it or it is the default one, stays as it is. Raises EngineError if a node cannot use
-        the repository, as without hidden settings; it is registered all the same.
+        the repository; it is registered all the same. A registration that needs its hidden settings stays unchanged.
         """
 
     async def verify_repository(self, name: str) -> str:

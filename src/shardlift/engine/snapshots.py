@@ -25,10 +25,11 @@ from shardlift.errors import EngineError
 from shardlift.model import Observation, RepositorySeen, SnapshotSeen, SnapshotState
 from shardlift.model.abandoned_history import AbandonedHistory, affected_since, locate, mark_unsafe
 from shardlift.model.backups import Mount, Restore, mounts, with_backups
+from shardlift.model.repository_probe import PROBE, build_probe, is_read_only
 from shardlift.model.verification import NO_VERIFICATIONS, Verifications, describe_unshared
 from shardlift.system.cache import Cache
 from shardlift.system.deadlines import active_timeout
-from shardlift.text.printed import request
+from shardlift.text.printed import named, request
 
 T = TypeVar("T")
 
@@ -145,7 +146,22 @@ class RestSnapshots(ABC):
         return await self._ask(DEFINITIONS, definitions)
 
     async def register_again(self, name: str, definition: Mapping[str, object]) -> None:
-        """The first request changes nothing. It fails if the login could remove the repository, but not register it."""
+        """Any registration drops the hidden settings, so a probe first shows that the repository works without them.
+
+        The request without verification fails if the login could remove the repository, but not register it.
+        """
+        if (probe := build_probe(definition)) is not None:
+            await self._transport.ask(unregister_call(PROBE))  # fails if the account could not remove the probe
+            probed = await self._transport.ask(register_call(PROBE, probe, verify=True))
+            await self._transport.ask(unregister_call(PROBE))
+            # A repository that a crash left unregistered has nothing to lose.
+            if "error" in probed and (is_read_only(definition) or name in await self.repository_definitions()):
+                raise EngineError(
+                    f"repository {named(name)} was not registered, because it does not work with the settings that "
+                    f"the engine shows, which omit inline credentials: {error_reason(probed, '')}",
+                    status=probed.get("status"),
+                    remedy="register it yourself, with its credentials; or move them to the keystore",
+                )
         await self._transport.ask(register_call(name, definition, verify=False))
         stays = "error" in await self._transport.ask(unregister_call(name))
         answer = await self._transport.ask(register_call(name, definition, verify=True))
