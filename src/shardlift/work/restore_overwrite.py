@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import re
 import secrets
 from collections import Counter
 from collections.abc import AsyncIterator, Mapping, Sequence
@@ -15,9 +14,10 @@ from shardlift.access.rights import Right, require
 from shardlift.engine.protocol import Engine
 from shardlift.errors import BusyError, EngineError, RefusedError, ShardliftError, UsageError
 from shardlift.model import Cluster, Snapshot, SnapshotState
-from shardlift.model.restore import NameKind
+from shardlift.model.restore import Contents, NameKind
 from shardlift.model.snapshot import VerificationStatus
 from shardlift.planning.restore import RestorePlan, describe_overwrite
+from shardlift.planning.restoring.safety_snapshot import is_shard_unreadable, list_unsaved, warn_about_unassigned
 from shardlift.planning.restoring.selection import AUDIT_LOG, SECURITY_FEATURE, SYSTEM
 from shardlift.store.leases import Lease
 from shardlift.store.snapshots import Note
@@ -32,8 +32,6 @@ from shardlift.work.snapshots import NoRepositoryError, Snapshots, own_snapshot
 _POLL_S = 0.5
 _LOGIN_TIMEOUT_S = 60.0
 _SNAPSHOT_TIMEOUT_S = 1500.0  # less than the command line waits for a response
-# Failures that mean that the shard was lost before. Others, such as a full repository, would lose it now.
-_UNREADABLE = re.compile("not allocated|hasn't been started|corrupt|checksum", re.IGNORECASE)
 _UNRELIABLE = "the safety snapshot may fail to restore, because its repository failed verification"
 
 
@@ -44,6 +42,14 @@ def list_safety_warnings(snapshot: Snapshot | None) -> tuple[str, ...]:
     failed = snapshot.seen.verification is VerificationStatus.FAILED
     problem = _UNRELIABLE if failed else "the safety snapshot's repository could not be verified"
     return (f"{problem}: {snapshot.verification_error}",)
+
+
+@dataclass(frozen=True, slots=True)
+class SafetyResult:
+    """`snapshot`: None if none was taken. `unsaved`: the replaced indices that cannot be restored from it."""
+
+    snapshot: Snapshot | None = None
+    unsaved: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True)
@@ -59,17 +65,18 @@ class Overwrite:
     taken: Mapping[str, NameKind]
     streams: Mapping[str, Sequence[str]]
 
-    async def prepare(self, confirm: str, patience: Patience | None, warnings: Sequence[str]) -> Snapshot | None:
-        """Check the confirmation, then snapshot what will be replaced. Return the safety snapshot, if there is one.
+    async def prepare(self, confirm: str, patience: Patience | None, warnings: Sequence[str]) -> SafetyResult:
+        """Check the confirmation, then snapshot what will be replaced.
 
         `warnings`: about the snapshot to restore. The operator sees them before confirming.
         """
         if not self.plan.overwrites:
-            return None
+            return SafetyResult()
         require(Right.OVERWRITE)
         if confirm != self.target.name:
             if failure := await self.snapshots.find_failure(self.target):
                 warnings = (*warnings, f"{_UNRELIABLE}: {failure}")
+            warnings = (*warnings, *warn_about_unassigned(self.plan.replaced, await self.engine.shards()))
             raise UsageError(
                 ". Warning: ".join((describe_overwrite(self.plan, self.target.name), *warnings)),
                 field="confirm",
@@ -77,19 +84,18 @@ class Overwrite:
                 remedy=f'send "confirm": "{self.target.name}"',
             )
         if not (indices := await self._readable_indices()) and not self.plan.feature_states:
-            return None
+            return SafetyResult(unsaved=self.plan.replaced)
         name = f"before-restore-{self.clock.now():%Y%m%d-%H%M%S}-{secrets.token_hex(2)}"
         try:
             note = Note("Taken before a restore replaced these indices or the global state")
             snapshot = await self.snapshots.create_partial(self.lease, self.target, name, note, indices)
         except NoRepositoryError as error:
             if self._is_new_cluster():
-                return None
+                return SafetyResult()
             raise RefusedError(f"cannot take the safety snapshot: {error.message}", remedy=error.remedy) from None
         except EngineError as error:
             raise self._refusal("take the safety snapshot", error) from None
-        await self._wait_for(name, patience)
-        return snapshot
+        return SafetyResult(snapshot, list_unsaved(self.plan.replaced, await self._wait_for(name, patience)))
 
     async def _readable_indices(self) -> list[str]:
         """Return the indices for the safety snapshot.
@@ -151,7 +157,7 @@ class Overwrite:
             return False
         return True
 
-    async def _wait_for(self, name: str, patience: Patience | None) -> None:
+    async def _wait_for(self, name: str, patience: Patience | None) -> Contents:
         left_s = _SNAPSHOT_TIMEOUT_S if patience is None else patience.until - asyncio.get_running_loop().time()
         deadline = Deadline(left_s, self.clock.elapsed_s)
         listing = command("shardlift snapshot list {}", self.target.name)
@@ -168,15 +174,16 @@ class Overwrite:
                 )
             await self.clock.sleep(_POLL_S)
             repository, snapshot = await own_snapshot(self.target, self.engine, name)
-        failures = (await self.engine.restores.contents(repository, name)).failures
-        problems = [one for one in failures if not _UNREADABLE.search(one)]
-        if problems or (snapshot.state is SnapshotState.FAILED and not failures):
+        contents = await self.engine.restores.contents(repository, name)
+        problems = [one for one in contents.failures if not is_shard_unreadable(one)]
+        if problems or (snapshot.state is SnapshotState.FAILED and not contents.failures):
             raise RefusedError(
                 f"the safety snapshot {name} failed, so nothing was replaced: {some(problems) or snapshot.state}",
                 remedy="fix the cause, and repeat the restore; or restore under new names with --rename 'restored-*'",
             )
         if patience is not None:
             await patience.require_client()
+        return Contents(()) if snapshot.state is SnapshotState.FAILED else contents
 
     def _is_new_cluster(self) -> bool:
         """Return whether it has no user data. Such a cluster often has only a read-only repository."""

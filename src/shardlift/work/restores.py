@@ -41,6 +41,7 @@ from shardlift.planning.restore import (
     require_readable,
     require_room,
 )
+from shardlift.planning.restoring.safety_snapshot import warn_about_unsaved
 from shardlift.store.encryption import EncryptionError
 from shardlift.store.leases import Held, Lease
 from shardlift.store.snapshot_objects import SnapshotObjectStore
@@ -67,13 +68,14 @@ class RestoreStatus(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Begun:
-    """A restore that the engine has accepted. `safety_snapshot`: contains what it replaces."""
+    """A restore that the engine has accepted. `safety_snapshot`: contains what it replaces, except `unsaved`."""
 
     snapshot: str
     target: Cluster
     plan: RestorePlan
     report: RestoreReport
     safety_snapshot: str | None
+    unsaved: tuple[str, ...] = ()
 
     @property
     def has_aliases(self) -> bool:
@@ -189,7 +191,7 @@ class Restores:
             overwrite = Overwrite(self._snapshots, self._clock, engine, lease, target, plan, taken, streams)
             confirm = target.name if into and options.confirm == into else options.confirm
             safety = await overwrite.prepare(confirm, patience, warnings)
-            warnings += list_safety_warnings(safety)
+            warnings += (*list_safety_warnings(safety.snapshot), *warn_about_unsaved(safety.unsaved))
             order = _order(repository, snapshot.name, plan, renaming, contents)
             elsewhere = snapshot.foreign or saved is None or target.id != source.id
             completion = Completion(engine, lease, target, snapshot.name, saved, oldest, elsewhere)
@@ -201,7 +203,8 @@ class Restores:
                 everything = indices in {"", "*", NO_INDICES} and not renaming.pattern
                 report = await completion.run(followed, contents, self._clock.now(), everything=everything)
                 report = replace(report, warnings=(*warnings, *report.warnings))
-                return Begun(snapshot.name, target, followed, report, safety.seen.name if safety else None)
+                safety_name = safety.snapshot.seen.name if safety.snapshot else None
+                return Begun(snapshot.name, target, followed, report, safety_name, safety.unsaved)
 
             return await _uninterrupted(restore())
 

@@ -128,9 +128,22 @@ async def test_replacing_needs_an_administrator_and_a_confirmation(lab: Lab) -> 
 
     newest = lab.world.shards[name, 0].acknowledged
     begun = await replace_index(lab)
-    assert (await standing(lab)).status == "SUCCESS"
+    assert ((await standing(lab)).status, begun.unsaved) == ("SUCCESS", ())
     assert lab.world.saved_indices[begun.safety_snapshot][name].documents[0] == newest
     assert (lab.world.shards[name, 0].acknowledged, lab.world.indices[name].aliases) == (newest - 1, {"shelf": {}})
+
+
+async def test_an_index_that_the_safety_snapshot_cannot_save_is_named_before_and_after(tmp_path: Path) -> None:
+    async with open_lab(tmp_path, indices=1, shards=3, replicas=0) as lab:
+        (name,) = lab.world.indices
+        await lab.service.snapshots.create(lab.cluster, "saved")
+        await lab.clock.sleep(600)
+        lab.world.kill_node(next(node for node in lab.world.nodes if node != lab.world.elected))
+        await lab.clock.sleep(120)
+        with pytest.raises(UsageError, match=f"unassigned primaries: {name}"):
+            await replace_index(lab, confirm="")
+        begun = await replace_index(lab)
+        assert (begun.unsaved, [name in one for one in begun.report.warnings]) == ((name,), [True])
 
 
 async def test_a_slow_safety_snapshot_replaces_nothing(lab: Lab) -> None:

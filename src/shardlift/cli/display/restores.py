@@ -87,11 +87,11 @@ def _build_undo_command(begun: Document) -> str:
     saved = [index for index in begun.get("replaced", ()) if index not in unsaved]
     if not (saved and begun["safety_snapshot"]):
         return ""
-    undo = command("shardlift snapshot restore {} {} --replace", begun["cluster"], begun["safety_snapshot"])
+    cluster, snapshot = begun["cluster"], begun["safety_snapshot"]
     # Without --indices, a restore skips system indices, and is refused if the snapshot has an incomplete index.
     if unsaved or any(index.startswith(SYSTEM) for index in saved):
-        return f"{undo} {command('--indices {}', ','.join(saved))}"
-    return undo
+        return command("shardlift snapshot restore {} {} --replace --indices {}", cluster, snapshot, ",".join(saved))
+    return command("shardlift snapshot restore {} {} --replace", cluster, snapshot)
 
 
 def _headline(begun: Document, words: RestoreWords | None) -> tuple[str, str]:

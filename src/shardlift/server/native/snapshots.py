@@ -99,6 +99,7 @@ class BegunDocument(Document):
     global_state: bool = read_from("plan.global_state", "Whether it replaced the global state")
     feature_states: list[str] = read_from("plan.feature_states", "Feature states that it replaces")
     safety_snapshot: str | None = Field(description="The snapshot of what it replaces; null if there is none")
+    unsaved: list[str] = Field(description="Replaced indices that cannot be restored from the safety snapshot")
     created: list[ObjectDocument] = read_from(
         "report.created", "Objects that were missing in the target, and were created"
     )

@@ -1,0 +1,45 @@
+"""Decides which gaps in a safety snapshot are acceptable, and describes them. Pure."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Iterable, Sequence
+
+from shardlift.model import ShardCopy
+from shardlift.model.restore import Contents
+from shardlift.text.printed import named
+from shardlift.text.readable import some
+
+_UNREADABLE_SHARD = re.compile(r"primary shard (is not allocated|hasn't been started)|CorruptIndexException")
+# The engine checks the repository's own files with Lucene, too. It wraps such an error in this exception.
+_DAMAGED_REPOSITORY = "CorruptStateException"
+
+
+def is_shard_unreadable(reason: str) -> bool:
+    """Return whether a snapshot failed because of the shard. After any other failure, the shard may be intact."""
+    return _UNREADABLE_SHARD.search(reason) is not None and _DAMAGED_REPOSITORY not in reason
+
+
+def warn_about_unassigned(replaced: Collection[str], copies: Iterable[ShardCopy]) -> tuple[str, ...]:
+    """Return the warning for the confirmation prompt, if the safety snapshot will miss an index."""
+    unassigned = sorted({copy.index for copy in copies if copy.primary and copy.node is None} & {*replaced})
+    if not unassigned:
+        return ()
+    warning = (
+        f"the safety snapshot cannot save indices with unassigned primaries: {some([*map(named, unassigned)])}. If a "
+        "node that is down still has their data, start it first, or that data will be lost"
+    )
+    return (warning,)
+
+
+def list_unsaved(replaced: Sequence[str], contents: Contents | None) -> tuple[str, ...]:
+    """Return the replaced indices that cannot be restored from the safety snapshot. `contents`: None without one."""
+    saved = set() if contents is None else {*contents.indices} - contents.incomplete
+    return tuple(index for index in replaced if index not in saved)
+
+
+def warn_about_unsaved(unsaved: Sequence[str]) -> tuple[str, ...]:
+    """Return the warning for the result of the restore."""
+    if not unsaved:
+        return ()
+    return (f"no safety snapshot has the previous data of {some([*map(named, unsaved)])}: it was not readable",)

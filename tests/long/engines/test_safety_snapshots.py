@@ -1,0 +1,58 @@
+"""A restore tolerates a failed safety snapshot only if the shard itself is unreadable, and then reports the index."""
+
+from __future__ import annotations
+
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.engine.restoring import Site, open_site
+
+pytestmark = pytest.mark.timeout(900)
+_REPLACE = ("--replace", "--yes", "--json")
+
+
+@pytest.fixture
+def backups() -> Iterator[Path]:
+    with tempfile.TemporaryDirectory(prefix="shardlift-backups-") as directory:
+        Path(directory).chmod(0o777)
+        yield Path(directory)
+
+
+def damage(file: Path) -> None:
+    """Change one byte in place."""
+    with file.open("r+b") as opened:
+        opened.seek(file.stat().st_size // 2)
+        (byte,) = opened.read(1)
+        opened.seek(-1, 1)
+        opened.write(bytes([byte ^ 0xFF]))
+
+
+def write(site: Site, index: str, document: str) -> None:
+    site.app.admin(f"PUT {index}/_doc/{document}", {"title": document})
+    site.app.admin(f"POST {index}/_flush")
+
+
+@pytest.mark.parametrize("reference", ["opensearch:2.19.4", "elasticsearch:8.19.21"])
+def test_a_damaged_repository_is_not_mistaken_for_a_damaged_shard(
+    reference: str, backups: Path, shardlift, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with open_site(reference, "shop", backups, (shardlift, monkeypatch)) as site:
+        for index in ("broken", "healthy"):
+            site.app.admin(f"PUT {index}", {"settings": {"number_of_shards": 1, "number_of_replicas": 0}})
+            write(site, index, "early")
+        site.run("snapshot", "create", "shop", "--name", "saved")
+
+        uuid = site.app.admin("GET broken/_settings")["broken"]["settings"]["index"]["uuid"]
+        write(site, "broken", "late")
+        damage(max((site.cluster.nodes[0].home / "data").glob(f"**/indices/{uuid}/0/index/*.cfs")))
+        result = site.restore("--indices", "broken", *_REPLACE)
+        assert (result["status"], result["unsaved"]) == ("SUCCESS", ["broken"])
+
+        write(site, "healthy", "late")
+        for file in backups.glob("indices/*/0/index-*"):  # a restore does not read these files
+            damage(file)
+        assert "nothing was replaced" in site.restore("--indices", "healthy", *_REPLACE, code=3)["message"]
+        site.app.admin("GET healthy/_doc/late")
