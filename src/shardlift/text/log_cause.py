@@ -69,14 +69,17 @@ def find_cause(log: Sequence[str], *, has_exited: bool = True) -> str:
     """Return the last error in the log, or an empty text. Plain lines count only just before an exit."""
     if crash := _find_crash(log):
         return shorten(crash)
-    is_last = has_exited
+    is_last, plain = has_exited, ""
     for entry in reversed(split_entries(log)):
-        if entry.is_error or not entry.level:
-            lines = _remove_noise(entry.lines)
-            if lines and (is_last or entry.is_error or entry.has_trace):
+        if entry.level and not entry.is_error:
+            if plain:  # the process has made progress since any earlier error
+                break
+            is_last = False
+        elif lines := _remove_noise(entry.lines):
+            if entry.is_error or entry.has_trace:
                 return shorten(_describe(entry, lines))
-        is_last = is_last and not entry.level
-    return ""
+            plain = plain or (shorten(_describe(entry, lines)) if is_last else "")
+    return plain
 
 
 def shorten(cause: str) -> str:
@@ -99,6 +102,8 @@ def _find_crash(log: Sequence[str]) -> str:
 def _remove_noise(lines: Sequence[str]) -> list[str]:
     """Also remove the excerpt above a caret: a parser quotes a line of a file there, which may hold a password."""
     stripped = [line[:_LINE_MAX].strip() for line in lines]
+    if "output:" in stripped:  # a launcher quotes the JVM that it has tried to start
+        stripped = stripped[stripped.index("output:") :]
     pairs = zip(stripped, [*stripped[1:], ""], strict=False)
     return [mask_passwords(line) for line, below in pairs if "^" not in {line, below} and not _NOISE.match(line)]
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from itertools import dropwhile, takewhile
@@ -16,7 +16,6 @@ from shardlift.text.log_secrets import mask_passwords
 
 _SETUP_STATUSES = range(200, 246)  # systemd could not set up the process, such as 203/EXEC or 217/USER
 _ENGINE_RESULTS = frozenset({"", "success", "exit-code", "signal", "core-dump", "oom-kill", "start-limit-hit"})
-_SYSTEMD_MESSAGES = 3
 _UNIT_PREFIX = re.compile(r"^[\w@.-]{1,250}\.service: ")
 _JOURNAL_EXIT = re.compile(r"process exited, code=(\w{1,9}), status=(\d{1,3})")
 
@@ -66,7 +65,9 @@ def explain_unit_start(answer: Answer) -> str:
     if never_ran or result not in _ENGINE_RESULTS or ended.status in _SETUP_STATUSES:
         messages = [entry.message for entry in journal if not entry.is_output and not entry.announces_start]
         return _quote_systemd(messages or [f"result {result}, exit status {status}"])
-    console = [entry.message for entry in journal if entry.is_output]
+    # What follows the exit is from leftover processes, unless journald has read all the output late.
+    before_exit = takewhile(lambda entry: "EXIT_CODE" not in entry.fields, journal)
+    console = _select_output(before_exit) or _select_output(journal)
     crash = _read_lines(answer, "crash") if _is_after(answer.text("crash_modified_s"), started_s) else []
     log = select_recent(_read_lines(answer, "log"), (number(answer.text("log_modified_s")) or 0) - started_s)
     cause, command = explain_exit(ended, console, crash, log), _find_field(journal, "COMMAND")
@@ -103,7 +104,10 @@ def explain_log_tail(unit: str, result: str, log: Sequence[str]) -> str:
         ended = _build_exit(found[1], found[2], out_of_memory=ended.out_of_memory)
     if systemd and (result not in _ENGINE_RESULTS or ended.status in _SETUP_STATUSES):
         return _quote_systemd(systemd)
-    return explain_exit(ended, [line for line in journal if not line.startswith(prefixes)], earlier)
+    before_exit = list(takewhile(lambda line: not _JOURNAL_EXIT.search(line), journal))
+    console = [line for line in before_exit or journal if not line.startswith(prefixes)]
+    engine_log = takewhile(lambda line: not line.startswith((*prefixes, "Starting ", "Started ", "#")), earlier)
+    return explain_exit(ended, console, list(engine_log))
 
 
 def _parse_journal(answer: Answer) -> list[JournalEntry]:
@@ -127,13 +131,18 @@ def _select_last_start(journal: Sequence[JournalEntry], *, restarted: bool) -> l
     return [entry for entry in since if entry.invocation in {last[0].invocation, ""}]
 
 
+def _select_output(journal: Iterable[JournalEntry]) -> list[str]:
+    return [entry.message for entry in journal if entry.is_output]
+
+
 def _find_field(journal: Sequence[JournalEntry], name: str) -> str:
     return next((str(entry.fields[name]) for entry in journal if name in entry.fields), "")
 
 
 def _quote_systemd(messages: Sequence[str]) -> str:
-    """Return the first messages, without the name of the unit. They have the cause, and the later ones its effects."""
-    bare = (_UNIT_PREFIX.sub("", message).rstrip(".") for message in messages[:_SYSTEMD_MESSAGES])
+    """Return the first message, which has the cause, and the one with the exit status."""
+    chosen = dict.fromkeys((messages[0], *filter(_JOURNAL_EXIT.search, messages)))
+    bare = (_UNIT_PREFIX.sub("", message).rstrip(".") for message in chosen)
     return shorten(f"systemd: {'; '.join(bare)}")
 
 

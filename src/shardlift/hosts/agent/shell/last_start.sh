@@ -38,8 +38,9 @@ last_start() {
     started=$(show InactiveExitTimestamp)
     put started_at_s "$(test -z "$started" || date -d "$started" +%s)"
     timeout 10 journalctl --sync 2>/dev/null
-    journalctl --no-pager --boot --all -o json --output-fields=$JOURNAL_FIELDS -n $JOURNAL_ENTRIES -u "$unit" 2>/dev/null |
-        label_lines journal
+    # -u would miss why systemd could not set up a process: that process logs it, and exits before journald sees its unit.
+    journalctl --no-pager --boot --all -o json --output-fields=$JOURNAL_FIELDS -n $JOURNAL_ENTRIES \
+        "_SYSTEMD_UNIT=$unit" + "UNIT=$unit" 2>/dev/null | label_lines journal
     journalctl --no-pager --dmesg -o short-unix -n 2000 2>/dev/null | grep -F "/$unit,task=" | tail -n 1 | label_lines kernel
     (describe_folders) >/dev/null 2>&1 || return 0 # a wrong ExecStart= or User= hides the directories, but not the rest
     describe_folders

@@ -424,7 +424,7 @@ explain_rehearsal() { # the copy did not open its ports: find the cause in what 
         test -z "$cause" ||
             report_exit "$(printf %s "$cause" | sed -E 's/^(Caused by|Likely root cause): *//; s/^([a-z_]+\.)+//')"
     done
-    cause=$(journalctl --no-pager -o cat -p warning -u "$copy" 2>/dev/null | sed -n "1s/^$copy: //p")
+    cause=$(journalctl --no-pager -o cat -p warning "UNIT=$copy" 2>/dev/null | sed -n "1s/^$copy: //p")
     rehearsed unknown "the copy of the node did not start, and printed no error${cause:+; systemd: $cause}"
 }
 

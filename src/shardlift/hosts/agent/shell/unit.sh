@@ -50,6 +50,8 @@ describe_folders() { # set load, user, group, home, product, prefix and conf of 
     test $product = opensearch && prefix=OPENSEARCH || prefix=ES
     conf=$(setting ${prefix}_PATH_CONF)
     test -n "$conf" || { test "$load" = masked && conf=/etc/$product || conf=$home/config; }
+    test -d "$conf" || id -- "$user" >/dev/null 2>&1 || # then nobody could read its environment files
+        fail "the user $user of the unit $unit does not exist" "create the user, or correct User= in the unit"
     conf=$(readlink -f -- "$conf") && test -d "$conf" ||
         fail "the configuration directory of $unit does not exist" "correct ${prefix}_PATH_CONF in the unit's environment"
 }
