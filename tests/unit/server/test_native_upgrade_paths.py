@@ -45,6 +45,7 @@ async def test_an_upgrade_path_from_check_to_abort(fast_home: Path, via: list[st
         way = [*(via or ["opensearch:1.3.20"]), "opensearch:2.19.4"]
         assert [hop["to"] for hop in report["hops"]] == way
         assert [hop["rebuild_first"] for hop in report["hops"]] == [[], ["index-1"]]
+        assert [hop["not_in_snapshot"] for hop in report["hops"]] == [[], ["index-1"]]
         assert report["ok"] is True
         assert (await call("GET", status=404))["error"] == "not_found", "a check starts nothing"
 

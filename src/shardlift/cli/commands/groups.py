@@ -19,6 +19,7 @@ from shardlift.cli.display.watch import watch_upgrade_path
 from shardlift.cli.options.completion import cluster_names
 from shardlift.errors import NotFoundError, RefusedError, UsageError
 from shardlift.model import UpgradePathStatus
+from shardlift.summary.rebuilds import describe_missing_snapshots
 from shardlift.text.printed import command
 from shardlift.text.readable import some
 
@@ -82,6 +83,12 @@ def _ask(found: Document, *, reindex: bool, as_json: bool) -> None:
             if reindex
             else "with --reindex, Shardlift rebuilds the old indices. Otherwise you must rebuild them"
         )
+    for one in found["clusters"] if reindex else ():
+        warnings = (
+            describe_missing_snapshots(hop.get("not_in_snapshot")) for hop in one["hops"] if hop["rebuild_first"]
+        )
+        for warning in dict.fromkeys(filter(None, warnings)):
+            say(f"{one['name']}: {warning}")
     if as_json or not at_terminal() or not typer.confirm("Run these hops in order?", err=True):
         raise RefusedError(
             "this requires an upgrade path of several hops; nothing was started", remedy="add --yes to run these hops"

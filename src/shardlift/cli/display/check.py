@@ -9,6 +9,7 @@ from shardlift.cli.display.findings import add_findings, add_remedy
 from shardlift.cli.display.forecast import add_plan
 from shardlift.cli.display.layout import Sheet
 from shardlift.cli.display.output import stdout
+from shardlift.summary.rebuilds import describe_missing_snapshots
 from shardlift.text.printed import command
 from shardlift.text.readable import counted, release_name, size, some
 from shardlift.text.remedy import list_findings
@@ -84,6 +85,8 @@ def _add_hops(sheet: Sheet, hops: Sequence[Document], cluster: str, *, reindex: 
             )
             sheet.text(f"This version cannot open {counted(len(old), 'index', 'indices')}: {some(old)}.", indent=5)
             add_remedy(sheet, way, [how], indent=5)
+            if reindex and (warning := describe_missing_snapshots(hop.get("not_in_snapshot"))):
+                sheet.text(warning, indent=5)
 
 
 def _add_rules(sheet: Sheet, hops: Sequence[Document]) -> None:

@@ -15,6 +15,7 @@ from shardlift.model.job import Job, JobKind
 from shardlift.model.requests import UpgradeRequest, upgrade_intent
 from shardlift.planning.downtime_request import require_fitting
 from shardlift.planning.paths.later_hops import foreseen
+from shardlift.planning.paths.reindexing import list_not_in_snapshot
 from shardlift.planning.paths.upgrade_path import find_upgrade_path, plan_hops
 from shardlift.planning.plan.dry_run import plan_and_forecast
 from shardlift.planning.rules.rule_input import RuleInput, blocks
@@ -95,7 +96,7 @@ class UpgradePaths:
             check = await in_thread_if_large(later.seen, _checked, later, known)
             known |= {_identity(finding) for finding in check.findings}
             hops.append(HopReport(planned[at], check, await self._download_bytes(cluster, images[at])))
-        return UpgradePathReport(cluster.id, tuple(hops))
+        return UpgradePathReport(cluster.id, tuple(_with_missing_backups(hop, rule_input) for hop in hops))
 
     async def _later(
         self, cluster: Cluster, rule_input: RuleInput, planned: tuple[PlannedHop, ...], source: Image
@@ -291,6 +292,12 @@ def require_group(clusters: Sequence[Cluster]) -> None:
                 remedy="upgrade each project's clusters as a separate group",
             )
         seen.add(one.id)
+
+
+def _with_missing_backups(report: HopReport, rule_input: RuleInput) -> HopReport:
+    if rule_input.snapshot_first or not report.hop.rebuild:
+        return replace(report, not_in_snapshot=())
+    return replace(report, not_in_snapshot=list_not_in_snapshot(report.hop.rebuild, rule_input.seen))
 
 
 def permit_job(request: UpgradeRequest, *, reindex: bool) -> None:

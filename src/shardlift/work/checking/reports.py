@@ -89,12 +89,14 @@ class HopReport:
     """What one hop of an upgrade path needs, as far as known today. `download_bytes`: of its image, 0 if it is here.
 
     The first hop has the whole `check`, with the engine's answer. A later hop is checked as if all earlier hops were
-    done, and its `check` leaves out findings that an earlier hop has too.
+    done, and its `check` leaves out findings that an earlier hop has too. `not_in_snapshot`: the indices to rebuild
+    that have no backup; None if that is unknown.
     """
 
     hop: PlannedHop
     check: CheckReport
     download_bytes: int
+    not_in_snapshot: tuple[str, ...] | None = None
 
     @property
     def blocking(self) -> tuple[Finding, ...]:

@@ -245,6 +245,9 @@ class HopReportDocument(Document):
     )
     download_bytes: int = Field(description="Size of its image; 0 if the server has it")
     rebuild_first: list[str] = read_from("hop.rebuild", "Indices that you must reindex first, because they are too old")
+    not_in_snapshot: list[str] | None = Field(
+        default=None, description="Those of them that are in no snapshot; null if that is unknown"
+    )
     findings: list[BareFindingDocument] = read_from("check.findings", "Findings that no earlier hop has")
     commands: Annotated[list[str], BeforeValidator(_list_commands)] = read_from(
         "check.findings", "The commands and requests in their remedies"
