@@ -9,6 +9,7 @@ import tomllib
 import uuid
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
+from functools import cache
 from importlib import resources
 from pathlib import Path
 
@@ -42,6 +43,12 @@ class _Added:
     problems: tuple[ShardliftError, ...] = ()
 
 
+@cache
+def _shipped_images() -> tuple[Image, ...]:
+    text = resources.files("shardlift.images").joinpath("catalogue.toml").read_text("utf-8")
+    return tuple(image_of(table, "the built-in catalog") for table in tomllib.loads(text)["image"])
+
+
 class Catalogue:
     """All images, the most recommended first. Each call also finds the images that other processes have added.
 
@@ -52,8 +59,7 @@ class Catalogue:
     def __init__(self, images_path: Path) -> None:
         self._added_path = images_path / _ADDED
         self._added_file = str(self._added_path)
-        shipped = resources.files("shardlift.images").joinpath("catalogue.toml").read_text("utf-8")
-        self._shipped = tuple(image_of(table, "the built-in catalog") for table in tomllib.loads(shipped)["image"])
+        self._shipped = _shipped_images()
         self._known: tuple[_Stamp, tuple[Image, ...], _Added] | None = None
 
     def all(self) -> tuple[Image, ...]:
