@@ -23,9 +23,12 @@ _NOISE = re.compile(
     r"(?i)warning:|[\w -]{1,40} VM warning: (?:Option|Ignoring)|NOTE: Picked up|Picked up \w{1,40}:|SLF4J"
     r"|Error: Could not create the Java|Error: A fatal exception|For complete error details|See logs for more"
     r"|ERROR: \w{1,20} (?:did not exit normally|died while starting|exited unexpectedly)|(?:output|error):$"
-    r"|\w{3} \d\d, \d{4} [\d:]{7,8} [AP]M "
+    r"|(?:Exception in thread \S{1,40} )?\w{3} \d\d, \d{4} [\d:]{7,8} [AP]M "
 )
-_EXCEPTION = re.compile(r'(?:Exception in thread "[^"]{0,200}" )?((?:[\w$]{1,80}\.){1,20}[\w$]{1,80}(?:: .*|$))')
+_EXCEPTION = re.compile(
+    r'(?:Exception in thread "[^"]{0,200}" )?((?:[\w$]{1,80}\.){1,20}[\w$]{1,80}(?:: .*|$)|\w{1,80}Exception\[.*)'
+)
+_BRACKETED = re.compile(r"\w{1,80}Exception\[(.*)\];?$")  # how the engines' own exceptions print themselves
 _CLASS = re.compile(r"(?:[\w$]{1,80}\.){1,20}[\w$]{1,80}(?:: |$)")
 _PROBLEM = re.compile(r"(?i)error|fatal|fail|could not|cannot|unable|invalid|unrecognized|denied|no such|not found")
 _OPTION = re.compile(r"Unrecognized VM option '([\w+-]+)")
@@ -121,9 +124,9 @@ def _describe(entry: Entry, lines: Sequence[str]) -> str:
     if not chain:
         return _join(lines if entry.level else _select_last(lines))
     *outer, inner = map(_join, chain)
-    messages = dict.fromkeys(_remove_classes(one) for one in outer)
-    context = [one for one in messages if one and one not in inner and not inner.endswith(_remove_classes(one))]
-    context = [one.removesuffix(inner).rstrip(": ") for one in context]
+    repeated = chain[-1][0] or inner  # an outer exception often quotes the inner one
+    messages = dict.fromkeys(_remove_classes(one.partition(repeated)[0]).rstrip(": ") for one in outer)
+    context = [one for one in messages if one not in inner]
     return f"{inner} ({': '.join(context)})" if context else inner
 
 
@@ -137,7 +140,8 @@ def _remove_classes(exception: str) -> str:
     at = 0
     while found := _CLASS.match(exception, at):
         at = found.end()
-    return exception[at:]
+    message = exception[at:].partition("; nested: ")[0]
+    return found[1] if (found := _BRACKETED.match(message)) else message
 
 
 def _join(lines: Sequence[str]) -> str:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
@@ -14,6 +15,7 @@ from shardlift.text.log_cause import Exit, explain_exit, shorten
 from shardlift.text.log_entries import select_recent
 from shardlift.text.log_secrets import mask_passwords
 
+TAIL_LINES = 200  # of the log and of the journal, from an earlier agent
 _SETUP_STATUSES = range(200, 246)  # systemd could not set up the process, such as 203/EXEC or 217/USER
 _ENGINE_RESULTS = frozenset({"", "success", "exit-code", "signal", "core-dump", "oom-kill", "start-limit-hit"})
 _UNIT_PREFIX = re.compile(r"^[\w@.-]{1,250}\.service: ")
@@ -94,20 +96,25 @@ def explain_log_tail(unit: str, result: str, log: Sequence[str]) -> str:
 
     Neither has a boundary or a field, so this goes by the prefixes of systemd's messages.
     """
+    failures = [at for at, line in enumerate(log) if line.startswith(f"{unit}: Failed with result")]
+    if failures and any(line.startswith(f"{unit}: Scheduled restart") for line in log[failures[-1] :]):
+        log, result = log[: failures[-1] + 1], ""  # Restart= has begun the next attempt
     starts = [at for at, line in enumerate(log) if line.startswith(("Starting ", "Started "))]
-    first = starts[-1] if starts else 0
-    earlier, journal = log[:first], log[first + bool(starts) :]
+    if result == "success" and failures and failures[-1] > max(starts, default=0):  # this start has run nothing
+        return _quote_systemd(log[-1:])
+    first = max((*starts, *(failures[-2:-1] if result == "resources" else ())), default=-1) + 1
+    earlier, journal = log[:first], log[first:]
     prefixes = (f"{unit}: ", "Failed to start ", "Stopping ", "Stopped ")
     systemd = [line for line in journal if line.startswith(prefixes)]
     ended = Exit(out_of_memory=result == "oom-kill")
     for found in filter(None, map(_JOURNAL_EXIT.search, systemd)):
         ended = _build_exit(found[1], found[2], out_of_memory=ended.out_of_memory)
     if systemd and (result not in _ENGINE_RESULTS or ended.status in _SETUP_STATUSES):
-        return _quote_systemd(systemd)
+        return _quote_systemd([line for line in systemd if line.startswith(unit)] or systemd)
     before_exit = list(takewhile(lambda line: not _JOURNAL_EXIT.search(line), journal))
     console = [line for line in before_exit or journal if not line.startswith(prefixes)]
-    engine_log = takewhile(lambda line: not line.startswith((*prefixes, "Starting ", "Started ", "#")), earlier)
-    return explain_exit(ended, console, list(engine_log))
+    engine_log = takewhile(lambda line: not line.startswith((*prefixes, "Starting ", "Started ")), earlier[:TAIL_LINES])
+    return explain_exit(ended, console, select_recent(list(engine_log), math.inf))
 
 
 def _parse_journal(answer: Answer) -> list[JournalEntry]:
@@ -126,7 +133,7 @@ def _select_last_start(journal: Sequence[JournalEntry], *, restarted: bool) -> l
     failures = [entry for entry in systemd if restarted and "UNIT_RESULT" in entry.fields]
     last = (failures or systemd or journal)[-1:]
     if not last or not last[0].invocation:  # systemd has run nothing, for example because a dependency failed
-        return list(takewhile(lambda entry: not entry.invocation, reversed(journal)))[::-1]
+        return last
     since = dropwhile(lambda entry: entry.invocation != last[0].invocation, journal)
     return [entry for entry in since if entry.invocation in {last[0].invocation, ""}]
 

@@ -22,7 +22,7 @@ from shardlift.hosts.agent.compatibility import (
     OutdatedAgentError,
     read_protocol,
 )
-from shardlift.hosts.agent.last_start import explain_copy, explain_log_tail, explain_unit_start
+from shardlift.hosts.agent.last_start import TAIL_LINES, explain_copy, explain_log_tail, explain_unit_start
 from shardlift.hosts.agent.moves import MoveAgent
 from shardlift.hosts.agent.node import CAUSE, Answer, for_running, joined, number, with_tool_error
 from shardlift.hosts.protocol import Completed, Host, HostUnreachableError
@@ -39,7 +39,6 @@ test "$(sha256sum <"$1.new" | cut -c 1-64)" = "$2" && mv "$1.new" "$1" || exit 1
 PARTS = """head files arguments unit configured_paths next_start systemd guard data_entries data_paths staging sources
     installation packages deb rpm archive plugins keystore configuration restore_configuration restore install_job tidy
     moves spare settle kept kept_release running last_start metadata rehearsal rollback_rehearsal ask sandbox main"""
-_LOG_LINES = 200
 _NOTE_LINE_MAX = 2000  # as in shell/guard.sh
 _SECONDS = {"us": 1e-6, "ms": 1e-3, "s": 1, "min": 60, "h": 3600, "d": 86_400, "w": 604_800}
 
@@ -210,7 +209,7 @@ class HostAgent(MoveAgent):
         """Return why the last start failed, or an empty text. An earlier agent can only show the end of the logs."""
         if records := await self._call("last-start", unit):
             return explain_unit_start(Answer(records))
-        return explain_log_tail(unit, (await self.process(unit)).result, await self.log(unit, _LOG_LINES))
+        return explain_log_tail(unit, (await self.process(unit)).result, await self.log(unit, TAIL_LINES))
 
     async def note(self, key: str, unit: str, lines: Sequence[str]) -> None:
         """Put these lines as comments into the drop-in that keeps the engine stopped, from now on or from its stop."""

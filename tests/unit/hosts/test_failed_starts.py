@@ -1,0 +1,113 @@
+"""A failed start of a unit is explained from what the host has recorded, with the current agent and with earlier ones.
+
+The data is the agent's output on a Debian 12 host with systemd 252 and real engines. The failures happened one after
+the other, so the journal and the log of each also contain earlier ones. `log` is from the agent of 46806acb.
+"""
+
+from __future__ import annotations
+
+import json
+import lzma
+from collections.abc import Sequence
+from functools import cache
+from pathlib import Path
+
+import pytest
+
+from shardlift.errors import DriverError
+from shardlift.hosts.agent.compatibility import AGENT, PROTOCOL
+from shardlift.hosts.agent.last_start import explain_copy, explain_unit_start
+from shardlift.hosts.agent.node import Answer
+from shardlift.hosts.agent.systemd import HostAgent
+from shardlift.hosts.protocol import Completed
+from tests.support.hosts.agent_shell import agent_shell
+
+PASSWORD = "hunter2secret"  # in the line that opensearch-yaml fails on
+CAUSES = {
+    "opensearch-jvm-option": "Unrecognized VM option 'UseConcMarkSweepGC'",
+    "opensearch-heap": "insufficient memory for the Java Runtime Environment",
+    "opensearch-heap-order": "Initial heap size set to a larger value",
+    "opensearch-agent": "/opt/apm/agent.jar",
+    "opensearch-metaspace": "OutOfMemoryError: Metaspace",
+    "opensearch-segv": "SIGSEGV",
+    "opensearch-java-home": "could not find java in OPENSEARCH_JAVA_HOME at /opt/jdk-11",
+    "opensearch-bad-setting": "unknown setting [path.dta]",
+    "opensearch-unreadable": "AccessDeniedException: /etc/opensearch/opensearch.yml",
+    "opensearch-yaml": "line 5, column 16",
+    "opensearch-bootstrap": "the default discovery settings are unsuitable",
+    "opensearch-port": "Address already in use (Failed to bind to 127.0.0.1:22000)",
+    "opensearch-data": "Unable to access 'path.data'",
+    "opensearch-killed": "SIGKILL",
+    "opensearch-oom": "OOM killer",  # the host has no access to the kernel's log
+    "opensearch-pre": "cannot access '/mnt/data/ready'",
+    "opensearch-env-file": "Failed to load environment files",
+    "opensearch-namespace": "/mnt/missing: No such file or directory",
+    "opensearch-dependency": "failed with result 'dependency'",
+    "opensearch-condition": "ConditionPathExists=/mnt/data",
+    "opensearch-timeout": "timed out",
+    "opensearch-start-limit": "could not find java",
+    "opensearch-restart-loop": "Unrecognized VM option",
+}
+# An earlier agent fails without a valid ExecStart= and User=, and shows too little of the files.
+ONLY_CURRENT_AGENT = {
+    "opensearch-exec": "/opt/engine/bin/start: No such file or directory",
+    "opensearch-user": "217/USER",
+    "opensearch-no-console": "unknown setting [path.dta]",
+    "opensearch-no-console-heap": "insufficient memory for the Java Runtime Environment",
+}
+
+
+@cache
+def load_recordings() -> dict[str, dict[str, str]]:
+    return dict(json.loads(lzma.decompress((Path(__file__).parents[2] / "data/failed_starts.json.xz").read_bytes())))
+
+
+class RecordedHost:
+    """A host whose sudo permits only the installed agent."""
+
+    name = "h1"
+
+    def __init__(self, case: str, protocol: int) -> None:
+        self._outputs = {"version": f"digest\tother\nprotocol\t{protocol}\n", **load_recordings()[case]}
+
+    async def as_root(self, argv: Sequence[str], **_options: object) -> Completed:
+        if argv[0] != AGENT:
+            raise DriverError("sudo on h1 refuses a command")
+        return Completed(0, self._outputs[argv[1]].encode(), "")
+
+
+@pytest.mark.parametrize(
+    ("case", "protocol"), [*((case, PROTOCOL) for case in CAUSES | ONLY_CURRENT_AGENT), *((case, 3) for case in CAUSES)]
+)
+async def test_the_cause_is_that_of_the_last_start(case: str, protocol: int) -> None:
+    cause = await HostAgent(RecordedHost(case, protocol)).explain_exit(f"{case.partition('-')[0]}.service")
+    assert (CAUSES | ONLY_CURRENT_AGENT)[case] in cause
+    assert PASSWORD not in cause
+
+
+async def test_the_log_of_a_failed_start_has_no_password() -> None:
+    assert PASSWORD in load_recordings()["opensearch-yaml"]["log"]
+    log = await HostAgent(RecordedHost("opensearch-yaml", PROTOCOL)).log("opensearch.service", 40)
+    assert PASSWORD not in "\n".join(log)
+
+
+@pytest.mark.parametrize(("time_s", "is_certain"), [(2**32, True), (1, False)])
+def test_the_kernel_confirms_an_oom_kill_only_since_the_start(time_s: int, is_certain: bool) -> None:
+    kernel = f"kernel\t{time_s}.5 h1 kernel: oom-kill:task_memcg=/system.slice/opensearch.service,task=java,pid=7\n"
+    cause = explain_unit_start(Answer((load_recordings()["opensearch-oom"]["last-start"] + kernel).encode()))
+    assert ("ran out of memory" in cause) is is_certain
+
+
+@pytest.mark.parametrize("case", ["opensearch-heap", "opensearch-port", "opensearch-yaml", "opensearch-java-home"])
+def test_a_rehearsal_finds_the_same_cause(case: str) -> None:
+    log = load_recordings()[case]["log"]
+    output = (
+        log.rpartition("\nStarting opensearch.service")[2].partition("\nopensearch.service: ")[0].partition("\n")[2]
+    )
+    with agent_shell() as host:
+        host.write("rehearsal/out", f"{output}\nnode ended with 1\n")
+        printed = host.run("REHEARSAL=$HOST/rehearsal seconds=9; collect_errors; explain_rehearsal")
+    answer = Answer(printed.encode())
+    assert answer.text("starts") == "no"
+    assert CAUSES[case] in explain_copy(answer)
+    assert PASSWORD not in explain_copy(answer)
