@@ -37,8 +37,9 @@ def put_settings(node: httpx.Client, settings: dict[str, Any]) -> None:
 
 
 def check(shardlift, node: httpx.Client) -> list[dict[str, Any]]:
-    code, report, err = shardlift("check", str(node.base_url), "--to", "2.19.5", "--downtime", "--json")
-    assert code == 0, (report, err)
+    """Return the findings about existing problems. Only the missing snapshot may block."""
+    _, report, _ = shardlift("check", str(node.base_url), "--to", "2.19.5", "--downtime", "--json")
+    assert {one["rule"] for one in report["findings"] if one["severity"] == "block"} == {"way_back_exists"}
     return [one for one in report["findings"] if one["rule"] in RULES]
 
 
@@ -55,7 +56,9 @@ def can_create_index(node: httpx.Client) -> bool:
 
 
 def test_a_node_above_the_flood_stage(shardlift, node: httpx.Client) -> None:
-    put_settings(node, {"cluster.info.update.interval": "10s", **dict.fromkeys(WATERMARKS, "1pb")})
+    # Until its next reroute, the engine treats the node as full, and would block new indices again.
+    intervals = {"cluster.info.update.interval": "10s", "cluster.routing.allocation.disk.reroute_interval": "0s"}
+    put_settings(node, {**intervals, **dict.fromkeys(WATERMARKS, "1pb")})
     deadline_s = time.monotonic() + 120
     while node.put(WRITE, json={}).status_code != 429:
         assert time.monotonic() < deadline_s, "the engine did not block writes"

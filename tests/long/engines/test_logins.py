@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import sys
+import threading
 import time
 from collections.abc import Iterator
 from contextlib import suppress
@@ -97,6 +98,10 @@ def change_role_options(cluster: SecuredCluster, **options: object) -> None:
 
 
 def write_host_command(cluster: SecuredCluster) -> Path:
+    # The node is a child of this process. As a zombie, it would seem to keep running after the script has stopped it.
+    process = cluster.nodes[0].process
+    assert process is not None
+    threading.Thread(target=process.wait, daemon=True).start()
     script = cluster.folder / "host-command"
     script.write_text(
         f"#!/bin/sh\nPYTHONPATH={Path(__file__).parents[3]} exec {sys.executable} -m tests.engine.secured "
@@ -111,7 +116,6 @@ def upgrade(shardlift, script: Path) -> tuple[int, str]:
     code, out, err = shardlift(
         "upgrade", "books", "--to", AFFECTED, "--downtime", "--host-command", str(script), "--watch"
     )
-    print(out, err)
     return code, out + err
 
 
@@ -127,7 +131,7 @@ def test_ldap_users_can_search_after_an_upgrade(shardlift, monkeypatch, fast_hom
 
     script = write_host_command(cluster)
     code, refusal = upgrade(shardlift, script)
-    assert (code, search_as_ldap_user(cluster)) == (3, 200)
+    assert (code, search_as_ldap_user(cluster)) == (3, 200), refusal
     assert "security/issues/5832" in refusal
 
     # The read-only role cannot read the security configuration, so the same issue is only a warning.
@@ -138,7 +142,7 @@ def test_ldap_users_can_search_after_an_upgrade(shardlift, monkeypatch, fast_hom
 
     change_role_options(cluster, rolesearch_enabled=True)
     code, output = upgrade(shardlift, script)
-    assert (code, search_as_ldap_user(cluster)) == (0, 200)
+    assert (code, search_as_ldap_user(cluster)) == (0, 200), output
     assert cluster.call("GET", "/").json()["version"]["number"] == AFFECTED.partition(":")[2]
     task = shardlift("task", "show", "books", "--json")[1]
     ((_, evidence),) = findings_of(task, "logins_tested")
@@ -163,8 +167,9 @@ def test_a_disabled_security_plugin_causes_no_warning(shardlift) -> None:
         start(node)
         url = node.url.replace("https:", "http:")
         wait_until_recovered(url)
-        code, report, _ = shardlift("check", url, "--to", AFFECTED, "--downtime", "--json")
-    assert (code, findings_of(report, "logins_tested"), findings_of(report, "known_faults")) == (0, [], [])
+        _, report, _ = shardlift("check", url, "--to", AFFECTED, "--downtime", "--json")
+    assert (findings_of(report, "logins_tested"), findings_of(report, "known_faults")) == ([], [])
+    assert "logins_tested" in report["rules_held"]
 
 
 def wait_until_recovered(url: str) -> None:
@@ -194,6 +199,6 @@ def test_the_check_lists_elasticsearch_realms(shardlift, monkeypatch) -> None:
     monkeypatch.setenv("SHARDLIFT_CLUSTER_PASSWORD", LOGIN[1])
     with secured_cluster("elasticsearch:8.19.21", count=1, before_start=add_realms) as cluster:
         access = (cluster.nodes[0].url, "--user", LOGIN[0], "--ca", str(cluster.folder / "certs" / "ca.pem"))
-        code, report, _ = shardlift("check", *access, "--to", "elasticsearch:9.2.4", "--downtime", "--json")
+        _, report, _ = shardlift("check", *access, "--to", "elasticsearch:9.2.4", "--downtime", "--json")
     ((severity, evidence),) = findings_of(report, "logins_tested")
-    assert (code, severity, evidence.endswith(": office (active_directory)")) == (0, "warn", True)
+    assert (severity, evidence.endswith(": office (active_directory)")) == ("warn", True)
