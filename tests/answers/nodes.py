@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import itertools
 import json
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
+
+import httpx
 
 from shardlift.engine.roles import comparison_role, restore_role, role_of, way_back_role
 from shardlift.model import EngineKind
@@ -16,6 +19,7 @@ from tests.engine import secured
 from tests.engine.cluster import RealCluster, real_cluster
 from tests.engine.reindex_module import add_reindex
 from tests.engine.repositories import add_private_directory
+from tests.support.hosts.certificates import trusting
 
 SECURED = ("opensearch:2.19.4", "opensearch:3.4.0", "elasticsearch:7.17.29", "elasticsearch:8.19.21")
 PLAIN = ("opensearch:1.3.20", "elasticsearch:6.8.23", "elasticsearch:9.2.4")
@@ -68,6 +72,13 @@ async def _plain(reference: str) -> AsyncIterator[Running]:
         yield Running(facts, {node.name: node.url for node in cluster.nodes})
 
 
+def _log_in_everywhere(cluster: secured.SecuredCluster) -> None:
+    """A node's first check of a password is slow. A short request could time out, and then go unrecorded."""
+    with httpx.Client(verify=trusting(cluster.authority.file), timeout=60) as client:
+        for node, login in itertools.product(cluster.nodes, _LOGINS.values()):
+            client.get(node.url, auth=login)
+
+
 @asynccontextmanager
 async def _secured(reference: str) -> AsyncIterator[Running]:
     kind, reindex = EngineKind(reference.partition(":")[0]), reference in _WITH_REINDEX
@@ -99,5 +110,6 @@ async def _secured(reference: str) -> AsyncIterator[Running]:
             for by, roles in held.items():
                 login = {"password": _OWN[by][1], "opendistro_security_roles": roles}
                 cluster.call("PUT", f"{api}/internalusers/{by}", login).raise_for_status()
+        _log_in_everywhere(cluster)
         facts = Facts(reference, "", "", secured=True, reindex=reindex, repositories="", folder=str(cluster.folder))
         yield Running(facts, {node.name: node.url for node in cluster.nodes}, _LOGINS, cluster.authority.file)

@@ -14,6 +14,7 @@ BEYOND = {
     "`reindex`": {
         *("calls.index", "calls.marked_indices", "calls.create_index", "calls.delete_index"),
         *("calls.block_writes", "calls.WRITE_TASKS", "calls.refresh", "calls.count"),
+        "indices.stored_documents_call",
         *("calls.reindex", "calls.REINDEX_TASKS", "calls.reindex_task", "calls.reindex_slices"),
         *("calls.rethrottle", "calls.cancel_task"),
         *("calls.first_page", "calls.next_page", "calls.create_documents"),
@@ -25,6 +26,8 @@ _EXPECTED = (
     "GET /_plugins/_security/api/validate",  # no role can allow it; the rule security_documents_current warns
     'PUT /_cluster/settings {"persistent": {"refused"',  # a scene shows how the engines refuse
     "POST /_snapshot/denied/_verify",  # a scene shows that the read-only role cannot verify
+    "GET /_plugins/_security/api/roles",  # the filters of a role that cannot be read count as unknown
+    "GET /_plugins/_security/api/securityconfig",  # the check reports that it cannot read the login methods
     "DELETE /_snapshot/%23",  # it only asks for a privilege
 )
 _ONLY_RESTORER = ("POST /_snapshot/own/all/_restore", "PUT /_snapshot/own?")  # a scene shows that others may not

@@ -1,16 +1,21 @@
-"""Shardlift detects the filters of an Elasticsearch account. They need the full distribution and a trial license."""
+"""Shardlift detects the filters of an account. Those of Elasticsearch need the full distribution and a trial license."""
 
 from __future__ import annotations
 
 import base64
+import shutil
+from pathlib import Path
 from typing import Any
 
 from shardlift.engine.rest import RestEngine
 from shardlift.engine.transport import Transport
+from shardlift.images.catalogue import Catalogue
+from shardlift.images.store import ImageStore
 from shardlift.model.read_filters import FilterKind, ReadFilter, ReadFilters
 from shardlift.work.copy_checks import check_visibility
 from tests.engine import full_distribution
-from tests.engine.secured import SecuredCluster, SecuredNode, secured_cluster
+from tests.engine.cluster import RealCluster, linked_images, real_cluster
+from tests.engine.secured import SecuredCluster, SecuredNode, secured_cluster, unpack_engine
 from tests.support.hosts.certificates import trusting
 
 ACCOUNT = ("operator", "Filtered-horse-3")
@@ -57,3 +62,23 @@ async def test_each_kind_of_filter_is_detected() -> None:
         assert await inspect(cluster, {"field_security": {"grant": ["*"], "except": ["author"]}}) == (fields, False)
         # The engine does not report a filter that hides every field.
         assert await inspect(cluster, {"field_security": {"grant": []}}) == (ReadFilters(), True)
+
+
+async def test_a_disabled_security_plugin_has_no_filters(tmp_path: Path) -> None:
+    reference = "opensearch:2.19.4"
+
+    def add_plugin(home: Path) -> Path:
+        images = linked_images(home, reference)
+        engine = ImageStore(images).engine_path(Catalogue(images).find(reference).id)
+        shutil.copytree(unpack_engine(reference, tmp_path) / "plugins", engine / "plugins", dirs_exist_ok=True)
+        return images
+
+    async def boot(cluster: RealCluster) -> None:
+        await cluster.create()
+        settings = cluster.yml(cluster.nodes[0])
+        settings.write_text(f"{settings.read_text()}plugins.security.disabled: true\n")
+        await cluster.start_first(*cluster.nodes)
+
+    async with real_cluster(reference, count=1, images_at=add_plugin, boot=boot) as cluster:
+        assert "opensearch-security" in str((await cluster.engine.nodes())[0].plugins)
+        assert await cluster.engine.indices.read_filters() == ReadFilters()

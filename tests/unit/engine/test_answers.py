@@ -37,10 +37,14 @@ ONLY = {
         *("readiness.DEPRECATIONS_6", "readiness.deprecations_of_6"),
         *("readiness.DATE_FORMATS", "readiness.date_formats"),
         *("restores.PRIVILEGES", "restores.unprivileged"),
+        *("read_filters.PRIVILEGES", "read_filters.filters_in_privileges"),
+        "read_filters._interpret_error",  # long/engines/test_filtered_accounts.py runs it on OpenSearch
     },
     OS: {
         *("readiness.SECURITY", "readiness.is_old_security", "restores.MAY_DELETE", "restores.forbidden"),
         *("readiness.NESTED", "readiness.has_nested_documents"),
+        *("read_filters.account_call", "read_filters.certificate_call", "read_filters.roles_call"),
+        *("read_filters._detect_with_plugin", "read_filters._uses_admin_certificate", "read_filters.filters_in_roles"),
         *("authentication.security_config_call", "authentication.parse_domains", "authentication._parse_type"),
         *("authentication._select_enabled", "authentication._find_ldap_traits"),
         *("cluster_objects.ISM_POLICIES", "cluster_objects.ism_policies", *ISM_CLASSES),
