@@ -1,4 +1,4 @@
-"""Shardlift detects the filters of an account. Those of Elasticsearch need the full distribution and a trial license."""
+"""Shardlift detects the filters of an account. On Elasticsearch, filters need a trial license."""
 
 from __future__ import annotations
 
