@@ -125,7 +125,7 @@ def _parse_journal(answer: Answer) -> list[JournalEntry]:
     return entries
 
 
-def _select_last_start(journal: Sequence[JournalEntry], *, restarted: bool) -> list[JournalEntry]:
+def _select_last_start(journal: Sequence[JournalEntry], *, restarted: bool) -> Sequence[JournalEntry]:
     """Return the entries of the last start. If Restart= has started the unit again, those of the last failed one."""
     stops = [at for at, entry in enumerate(journal) if entry.confirms_stop]
     journal = journal[stops[-1] + 1 :] if stops else journal
