@@ -63,7 +63,9 @@ def explain_exit(ended: Exit, *outputs: Sequence[str]) -> str:
     if ended.signal_name:
         guess = ", possibly by the kernel's OOM killer" if ended.signal_name == "SIGKILL" else ""
         return f"the process was killed with {ended.signal_name}{guess}"
-    if cause := next(filter(None, map(find_cause, outputs)), ""):
+    # If a launcher refers to a log file, an error there outranks the plain lines that it has printed before.
+    first = (find_cause(one, has_exited=not any(line.endswith(".log") for line in one)) for one in outputs)
+    if cause := next(filter(None, (*first, *map(find_cause, outputs))), ""):
         return cause
     return "" if ended.status is None else f"the process exited with code {ended.status}, and logged no error"
 

@@ -12,7 +12,7 @@ _LEVELS = ("FATAL", "ERROR", "WARN", "WARNING", "INFO", "DEBUG", "TRACE")
 # [time][level][logger] [node] message
 _RECORD = re.compile(r"\[(\d{4}-[^\]]{1,40})\]\[([A-Z]{4,7}) ?\]\[[^\]]{0,200}\] ?(?:\[[^\]]{0,200}\] )?(.*)")
 _FRAME = re.compile(
-    r"\s{1,20}(?:at [^\[]|\.\.\. |<<<|Suppressed: |Caused by: )|at [\w.$/@<>-]{1,400}\(|\.\.\. \d{1,6} more"
+    r"\s{1,20}(?:at [^\[]|\.\.\. |<<<|Caused by: )|\s{0,20}Suppressed: |at [\w.$/@<>-]{1,400}\(|\.\.\. \d{1,6} more"
 )
 _JSON_TIME = re.compile(r'"@?timestamp": ?"([^"]{1,40})"')
 _COLOR = re.compile(r"\x1b\[[\d;]{0,20}m")

@@ -1,7 +1,8 @@
 """A failed start of a unit is explained from what the host has recorded, with the current agent and with earlier ones.
 
-The data is the agent's output on a Debian 12 host with systemd 252 and real engines. The failures happened one after
-the other, so the journal and the log of each also contain earlier ones. `log` is from the agent of 46806acb.
+The data is the agent's output on a Debian 12 host with systemd 252 and real engines: OpenSearch 2.19.4 and
+Elasticsearch 8.19.0. The failures happened one after the other, so the journal and the log of each also contain
+earlier ones. `log` is from the agent of 46806acb.
 """
 
 from __future__ import annotations
@@ -47,11 +48,15 @@ CAUSES = {
     "opensearch-timeout": "timed out",
     "opensearch-start-limit": "could not find java",
     "opensearch-restart-loop": "Unrecognized VM option",
+    "elasticsearch-jvm-option": "Unrecognized VM option 'UseConcMarkSweepGC'",
+    "elasticsearch-bad-setting": "unknown setting [path.dta]",
+    "elasticsearch-tls": "invalid configuration for xpack.security.transport.ssl",
+    "elasticsearch-killed": "SIGKILL",  # the launcher's child
 }
 # An earlier agent fails without a valid ExecStart= and User=, and shows too little of the files.
 ONLY_CURRENT_AGENT = {
     "opensearch-exec": "/opt/engine/bin/start: No such file or directory",
-    "opensearch-user": "217/USER",
+    "opensearch-user": "Failed to determine user credentials",
     "opensearch-no-console": "unknown setting [path.dta]",
     "opensearch-no-console-heap": "insufficient memory for the Java Runtime Environment",
 }

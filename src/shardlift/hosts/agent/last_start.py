@@ -133,7 +133,7 @@ def _select_last_start(journal: Sequence[JournalEntry], *, restarted: bool) -> S
     failures = [entry for entry in systemd if restarted and "UNIT_RESULT" in entry.fields]
     last = (failures or systemd or journal)[-1:]
     if not last or not last[0].invocation:  # systemd has run nothing, for example because a dependency failed
-        return last
+        return list(last)
     since = dropwhile(lambda entry: entry.invocation != last[0].invocation, journal)
     return [entry for entry in since if entry.invocation in {last[0].invocation, ""}]
 
