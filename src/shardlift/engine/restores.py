@@ -87,7 +87,8 @@ class RestRestores:
 
     async def set_closed(self, index: str, *, closed: bool) -> None:
         call = close_call(index, closed=closed, waits=not closed or await self._closed_count())
-        if not await self._ask(call, acknowledged):
+        # Closing flushes each shard. A corrupt one fails at that point, so only a second request can succeed.
+        if not (await self._ask(call, acknowledged) or (closed and await self._ask(call, acknowledged))):
             raise EngineError(f"the engine did not confirm {call.method} {call.path}")
 
     async def seen(self) -> RestoresSeen:
