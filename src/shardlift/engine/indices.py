@@ -97,10 +97,11 @@ class RestIndices:
         return int(found["count"])
 
     async def count_stored(self, name: str, primaries: int) -> int:
-        call = stored_documents_call(name)
-        stored = stored_documents(await self._transport.ask(call))
+        stored = stored_documents(await self._transport.ask(stored_documents_call(name)))
         if len(stored) != primaries:
-            raise EngineError(f"GET {call.path}: {len(stored)} of {primaries} primaries reported their documents")
+            raise EngineError(
+                f"{request('GET /{}/_stats', name)}: only {len(stored)} of {primaries} primaries responded"
+            )
         return sum(stored.values())
 
     async def has_only_empty_documents(self, name: str) -> bool:

@@ -132,4 +132,4 @@ def filters_in_privileges(body: Json) -> ReadFilters:
 
 def _interpret_error(call: Call, body: Json) -> ReadFilters:
     reason = error_reason(body, "")
-    return ReadFilters() if _UNSECURED.search(reason) else ReadFilters(unknown=f"GET {call.path}: {reason}")
+    return ReadFilters() if _UNSECURED.search(reason) else ReadFilters(unknown=f"{call.method} {call.path}: {reason}")

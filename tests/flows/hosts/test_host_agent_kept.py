@@ -16,6 +16,7 @@ from tests.support.hosts.agent_shell import AgentShell, agent_shell
 FIRST, SECOND = "1" * 64, "2" * 64  # attempts
 SHARD = "nodes/0/indices/books/0"
 KEPT = "shardlift-kept-task"
+VERIFIED = "version\t7.17.0\n"
 DATA = {
     "nodes/0/_state/segments_1": "metadata",
     "nodes/0/node.lock": "",
@@ -108,7 +109,7 @@ def test_a_node_returns_to_its_old_files_as_often_as_needed(host: AgentShell) ->
         assert ask(host, "return", attempt) == "changed\tyes\n"
         assert files(host) == before
     host.write(f"one/{SHARD}/translog/translog.ckp", "the old version runs")
-    assert ask(host, "return", SECOND) == ask(host, "verify") == ""
+    assert (ask(host, "return", SECOND), ask(host, "verify")) == ("", VERIFIED)
     assert files(host)[f"one/{SHARD}/translog/translog.ckp"] == "the old version runs"
     assert [*files(host, f"disk/{KEPT}").values()].count("newer") == 2
     assert ask(host, "free") == ask(host, "free") == ""
@@ -166,7 +167,7 @@ def test_a_host_may_die_at_any_point_of_the_return(host: AgentShell) -> None:
             assert "is not complete" in ask(host, ("start", "free")[moves % 2])
     assert (moves > 12, files(host)) == (True, before)
     assert "newer" in files(host, f"disk/{KEPT}").values()
-    assert ask(host, "tidy") == ask(host, "verify") == ""
+    assert (ask(host, "tidy"), ask(host, "verify")) == ("", VERIFIED)
     assert guard.exists(), "the other nodes may not have returned yet"
     assert ask(host, "start") == ""
     assert (guard.exists(), (host.folder / "started").exists()) == (False, True)
@@ -197,7 +198,7 @@ def test_nothing_returns_if_a_kept_file_has_changed(host: AgentShell) -> None:
         assert f"{Path(file).name} was changed" in ask(host, "return", FIRST)
         host.run(f"cp -p $HOST/saved $HOST/{file}")
     assert files(host) == upgraded
-    assert ask(host, "verify") == ""
+    assert ask(host, "verify") == VERIFIED
     shutil.rmtree(host.folder / "disk" / KEPT)
     assert "is missing, or its disk is not mounted" in ask(host, "verify")
 
@@ -217,7 +218,7 @@ def test_a_running_node_is_neither_kept_nor_returned(host: AgentShell) -> None:
     host.write("active", "active")
     assert "is still running" in ask(host, "keep", "data")
     assert "is still running" in ask(host, "return", FIRST)
-    assert ask(host, "verify") == ""
+    assert ask(host, "verify") == VERIFIED
 
 
 def test_what_tidies_leaves_the_kept_files(host: AgentShell) -> None:
@@ -226,7 +227,7 @@ def test_what_tidies_leaves_the_kept_files(host: AgentShell) -> None:
     here += "; echo $HOST/one >$task/$unit/data-paths"
     assert host.run(f"{here}; empty; discard; has_shards $HOST/one && rm -r $task && echo stays") == "stays\n"
     assert not files(host).keys() & {f"one/{name}" for name in DATA}
-    assert ask(host, "tidy") == ask(host, "verify") == ""
+    assert (ask(host, "tidy"), ask(host, "verify")) == ("", VERIFIED)
 
 
 @pytest.mark.parametrize(

@@ -105,6 +105,11 @@ async def _arrived(service: Service, name: str, image: str) -> UpgradePath:
     return path
 
 
+async def _has_index(service: Service, name: str, index: str) -> bool:
+    async with service.backend.engine(await service.cluster(name)) as engine:
+        return await engine.indices.read(index) is not None
+
+
 async def _indices(service: Service, name: str) -> list[tuple[bool, int]]:
     """Return of each index whether it refuses writes, and its documents."""
     async with service.backend.engine(await service.cluster(name)) as engine:
@@ -198,8 +203,9 @@ async def test_a_half_built_index_is_finished(commit: str, fast_home: Path) -> N
         _, old = await _indices(service, "half-built")
         assert old == (True, DOCUMENTS)
         async with continued(service, "half-built"):
-            while await _indices(service, "half-built") != [(False, DOCUMENTS)]:
+            while await _has_index(service, "half-built", "index-1"):
                 await service.clock.sleep(0.05)
+        assert await _indices(service, "half-built") == [(False, DOCUMENTS)]
         plan = await service.rebuilder.plan(await service.cluster("half-built"), service.backend.image(OS_3))
         assert (plan.rebuilds, plan.findings) == ((), ())
 

@@ -80,6 +80,8 @@ class FakeCluster:
         _, _, repository, *name = path.partition("?")[0].split("/")
         if not name:
             return {name: {"type": "s3"} for name in self.repositories}
+        if name == ["_verify"]:
+            return {"nodes": {f"id-{at}": {"name": one} for at, one in enumerate(self.members)}}
         if method == "PUT":
             taken = {"snapshot": name[0], "state": "SUCCESS", "indices": ["books"], "version": "8.19.0-8.19.3"}
             taken |= dict.fromkeys(("start_time_in_millis", "end_time_in_millis"), 1_798_318_857_335)
@@ -114,7 +116,7 @@ class FakeCluster:
                 self.end_headers()
                 self.wfile.write(body)
 
-            do_PUT = do_GET  # noqa: N815
+            do_POST = do_PUT = do_GET  # noqa: N815
 
             def log_message(self, *_: object) -> None:
                 """Keep stderr clean."""

@@ -194,8 +194,10 @@ async def test_the_undo_log_has_each_change_until_it_is_reverted(lab: Lab) -> No
         ("a.first", False),
         ("b.second", True),
     ]
-    assert await journal.restored_keys(task.id) == ("b.second",)
+    assert await journal.restored_keys(task.id) == (), "Shardlift left the other client's value in place"
     assert [await journal.disputed(task.id, key) for key in ("a.first", "b.second")] == [False, True]
+    await journal.change_restored(first.id, "")
+    assert await journal.restored_keys(task.id) == ("a.first",)
     assert await journal.addresses() == {node.address for node in lab.cluster.nodes}
 
 

@@ -30,7 +30,7 @@ print_crash_report() { # DIRECTORY. Only its header, because the rest has the co
 
 last_start() {
     local started directory
-    seen=$(systemctl show -p Result,ExecMainCode,ExecMainStatus,InactiveExitTimestamp,NRestarts,TimeoutStartUSec -- "$unit")
+    look
     put result "$(show Result)"
     put exit "$(show ExecMainCode)" "$(show ExecMainStatus)"
     put restarts "$(show NRestarts)"

@@ -2,6 +2,7 @@
 
 PROPERTIES=ActiveState,ControlGroup,DropInPaths,Environment,EnvironmentFiles,ExecMainStartTimestamp,ExecStart,FragmentPath,Group,Job
 PROPERTIES=$PROPERTIES,LoadState,MainPID,NeedDaemonReload,Result,TimeoutStartUSec,UnitFileState,User
+PROPERTIES=$PROPERTIES,ExecMainCode,ExecMainStatus,InactiveExitTimestamp,NRestarts
 
 look() { seen=$(systemctl show -p $PROPERTIES -- "$unit"); }
 
