@@ -64,7 +64,11 @@ def no_last_look_and_no_rules() -> Iterator[None]:
         "nodes_present", "unavailable_budget", "cluster_healthy", "last_started_copy", "one_master_at_a_time",
         "master_quorum",
     )  # fmt: skip
-    with unseen, patch.object(node_shutdown, "_require_may_stop", no_look):
+
+    async def skip_checks(ctx: Any) -> float:
+        return ctx.clock.elapsed_s()
+
+    with unseen, patch.object(node_shutdown, "_require_may_stop", skip_checks):
         yield
 
 
