@@ -53,8 +53,8 @@ def no_copies(_shards: object, _away: object) -> tuple[()]:
     return ()
 
 
-async def no_look(_ctx: StepContext) -> None:
-    return None
+async def no_look(ctx: StepContext) -> float:
+    return ctx.clock.elapsed_s()
 
 
 @contextmanager
@@ -64,11 +64,7 @@ def no_last_look_and_no_rules() -> Iterator[None]:
         "nodes_present", "unavailable_budget", "cluster_healthy", "last_started_copy", "one_master_at_a_time",
         "master_quorum",
     )  # fmt: skip
-
-    async def skip_checks(ctx: Any) -> float:
-        return ctx.clock.elapsed_s()
-
-    with unseen, patch.object(node_shutdown, "_require_may_stop", skip_checks):
+    with unseen, patch.object(node_shutdown, "_require_may_stop", no_look):
         yield
 
 
