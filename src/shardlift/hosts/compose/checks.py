@@ -3,38 +3,26 @@
 from __future__ import annotations
 
 import json
-import posixpath
 import re
 from collections.abc import AsyncIterator, Iterator, Sequence
 
 from shardlift.hosts.compose.container import Container, is_below
+from shardlift.hosts.compose.container_files import check_node_files
 from shardlift.hosts.compose.discovery import list_label_files, probe_node
 from shardlift.hosts.compose.file_edit import File
+from shardlift.hosts.compose.findings import block, warn
 from shardlift.hosts.compose.image_edits import split_image
 from shardlift.hosts.compose.project import Sources, find_file
 from shardlift.hosts.compose.services import Services
 from shardlift.hosts.compose.state import Upgrade
-from shardlift.model import Finding, Severity
+from shardlift.model import Finding
 from shardlift.model.access import ComposeNode
 from shardlift.model.containers import advise_mount
 from shardlift.text.readable import some
 from shardlift.text.remedy import advise
 
-# OpenSearch's entrypoint writes these in each new container, together with the first one.
-_DEMO_FILES = re.compile(
-    r"config/(esnode\.pem|esnode-key\.pem|kirk\.pem|kirk-key\.pem|root-ca\.pem|opensearch\.yml"
-    r"|opensearch-security/internal_users\.yml)|plugins/opensearch-security/.*"
-)
 _UPDATERS = ("watchtower", "ouroboros", "whats-up-docker", "getwud/wud")
 _ADOPT_AGAIN = "adopt the project again"
-
-
-def block(subject: str, reason: str, evidence: str, remedy: str) -> Finding:
-    return Finding("", Severity.BLOCK, subject, reason, evidence, remedy)
-
-
-def warn(subject: str, reason: str, evidence: str, remedy: str) -> Finding:
-    return Finding("", Severity.WARN, subject, reason, evidence, remedy)
 
 
 def check_memory_mounts(node: ComposeNode, container: Container) -> Iterator[Finding]:
@@ -72,7 +60,7 @@ async def check_node(services: Services, sources: Sources, node: ComposeNode, ve
         yield block(service, "the node's paths, port or user have changed since adoption", evidence, _ADOPT_AGAIN)
     elif drift := await check_drift(services, node, container, version):
         yield drift
-    if lost := await _check_container_files(services, sources, node, container):
+    if lost := await check_node_files(services, sources, node, container):
         yield lost
 
 
@@ -118,53 +106,6 @@ async def check_drift(services: Services, node: ComposeNode, container: Containe
         "`docker compose up -d` would recreate it",
         advise("undo the edit, or apply it with `docker compose up -d`. Move variables from your shell into .env"),
     )
-
-
-async def _check_container_files(
-    services: Services, sources: Sources, node: ComposeNode, container: Container
-) -> Finding | None:
-    """Return a finding for certificates, word lists, plugins and keystore entries that no new container would have."""
-    output = await services.docker.run("docker", "diff", container.id, action=f"compare {node.service} with its image")
-    changed = set(re.findall(r"(?m)^[AC] (.*)$", output.decode(errors="replace")))
-    parents = {posixpath.dirname(path) for path in changed}
-    resolved = sources.services.get(node.service, {})
-    injected = {one.get("target") for kind in ("configs", "secrets") for one in resolved.get(kind, ())}
-    has_demo = f"{node.config}/esnode.pem" in changed or f"{node.config}/kirk.pem" in changed
-    lost = [
-        path
-        for path in sorted(changed - parents - injected - {node.config, f"{node.home}/plugins"})
-        if (is_below(path, node.config) or is_below(path, f"{node.home}/plugins"))
-        and container.find_mount(path) is None
-        and not (has_demo and _DEMO_FILES.fullmatch(posixpath.relpath(path, node.home)))
-    ]
-    for keystore in [path for path in lost if path.endswith(".keystore") and posixpath.dirname(path) == node.config]:
-        if not await _list_own_secrets(services, node, container, posixpath.basename(keystore).partition(".")[0]):
-            lost.remove(keystore)
-    if not lost:
-        return None
-    plugins = sorted({path.removeprefix(f"{node.home}/plugins/").partition("/")[0] for path in lost} - {""})
-    files = [posixpath.relpath(path, node.config) for path in lost if is_below(path, node.config)]
-    remedies = ["install the plugins in a Dockerfile with a version argument"] if plugins else []
-    remedies += [advise_mount(container.name, node.config, f"./{node.service}-config", node.user)] if files else []
-    return (warn if container.installs_at_startup else block)(
-        node.service,
-        "files that exist only in the container would be lost when it is recreated",
-        some([*(f"the plugin {name}" for name in plugins), *files]),
-        "; ".join(remedies),
-    )
-
-
-async def _list_own_secrets(services: Services, node: ComposeNode, container: Container, engine: str) -> set[str]:
-    """Return the keystore entries that a new container would not create by itself."""
-    if container.status != "running":
-        return set()
-    argv = ("docker", "exec", f"--user={node.user}", container.id, f"{node.home}/bin/{engine}-keystore", "list")
-    result = await services.docker.call(argv)
-    automatic = {"keystore.seed"}
-    if container.environment.keys() & {"ELASTIC_PASSWORD", "ELASTIC_PASSWORD_FILE"}:
-        automatic.add("bootstrap.password")
-    entries = set(re.findall(r"(?m)^[\w.-]+$", result.stdout.decode(errors="replace")))
-    return {"unreadable"} if result.code else entries - automatic
 
 
 async def check_writable(services: Services, sources: Sources, upgrade: Upgrade) -> AsyncIterator[Finding]:

@@ -9,6 +9,7 @@ from shardlift.errors import DriverError, NotFoundError
 from shardlift.hosts.activity import doing
 from shardlift.hosts.compose import checks
 from shardlift.hosts.compose.file_edit import File, FileEdit
+from shardlift.hosts.compose.findings import block, warn
 from shardlift.hosts.compose.project import Sources
 from shardlift.hosts.compose.rehearsal import ComposeRehearsal
 from shardlift.hosts.compose.services import Services
@@ -109,7 +110,7 @@ class ComposeInspection(Hosts):
         except HostUnreachableError:
             raise
         except DriverError as error:
-            shared.append(checks.block("", "the Compose project cannot be changed", error.message, str(error.remedy)))
+            shared.append(block("", "the Compose project cannot be changed", error.message, str(error.remedy)))
         if reports:
             report, diffs = reports[first], _list_diffs(upgrade) if upgrade else ()
             reports[first] = replace(report, findings=(*report.findings, *shared), diffs=diffs)
@@ -144,10 +145,10 @@ class ComposeInspection(Hosts):
             if new.release != target.reference:
                 evidence = f"{plan.new_image} contains {new.release or f'no engine in {place.home}'}"
                 remedy = "correct the image, or use the build argument in the Dockerfile's FROM line"
-                findings.append(checks.block(node.name, f"the new image is not {target.reference}", evidence, remedy))
+                findings.append(block(node.name, f"the new image is not {target.reference}", evidence, remedy))
             elif missing := [one for one in old.plugins if one not in new.plugins and not is_built_in(one, target)]:
                 remedy = "if your indices need them, install them in a Dockerfile with a version argument"
-                findings.append(checks.warn(node.name, "the new image is missing plugins", some(missing), remedy))
+                findings.append(warn(node.name, "the new image is missing plugins", some(missing), remedy))
         return findings
 
     async def _plan(self, image: Image, key: str = "") -> Upgrade | None:

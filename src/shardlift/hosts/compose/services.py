@@ -11,7 +11,6 @@ import io
 import tarfile
 
 from shardlift.errors import DriverError
-from shardlift.hosts.agent.node import now_s
 from shardlift.hosts.compose.container import Container
 from shardlift.hosts.compose.docker import Docker, build_error
 from shardlift.hosts.compose.file_edit import File
@@ -19,14 +18,11 @@ from shardlift.hosts.compose.helper import PULL_REMEDY, Helper
 from shardlift.hosts.compose.images import Images
 from shardlift.hosts.compose.project import Project, find_file
 from shardlift.hosts.compose.state import State, StateFile
+from shardlift.hosts.compose.stopping import stop_service
 from shardlift.hosts.protocol import Stopped
 from shardlift.model.access import ComposeNode
-from shardlift.system.deadlines import STOP_CHECK_VALID_S
-from shardlift.system.pausing import limit_pause
 from shardlift.text.log_secrets import mask_passwords
 from shardlift.text.remedy import advise
-
-_KILLED = 137
 
 
 class Services:
@@ -69,15 +65,7 @@ class Services:
         return Helper(self.docker, self.helper_image, node, container)
 
     async def stop(self, service: str, timeout_s: float) -> Stopped:
-        started_s = now_s()
-        with limit_pause(STOP_CHECK_VALID_S):
-            active = [one.id for one in await self.docker.list_services(service) if one.is_active]
-        if not active:
-            return Stopped(already=True, killed=False, took_s=now_s() - started_s)
-        script = 'docker stop -t "$0" "$@" >/dev/null && docker inspect --format "{{.State.ExitCode}}" "$@"'
-        argv = ("sh", "-c", script, f"{timeout_s:.0f}", *active)
-        codes = await self.docker.run(*argv, action=f"stop {service}", timeout_s=timeout_s + 60)
-        return Stopped(already=False, killed=_KILLED in map(int, codes.split()), took_s=now_s() - started_s)
+        return await stop_service(self.docker, service, timeout_s)
 
     async def hold(self, node: ComposeNode) -> Container:
         """Replace a stopped node's container with a placeholder, and return that. Raises DriverError if it runs."""
