@@ -77,3 +77,48 @@ def test_a_keystore_with_a_password_stays_as_old_as_on_the_host(
 def test_a_folder_that_the_new_unit_closes_is_closed_for_the_copy(host: AgentShell) -> None:
     host.write("rehearsal/readonly", f"{host.folder}/config\n")
     assert host.run(f"{HERE} close_configuration") == f"chmod a-w {host.folder}/config\n"
+
+
+def run_start_script(host: AgentShell, environment: str) -> str:
+    """Return the JVM options of a copy whose start script sources the environment file, as in a package."""
+    original = host.write(ENVIRONMENT, environment)
+    prepare = f"{HERE} ENVIRONMENT_DIRECTORIES=$HOST/default heap_mib=512; mkdir -p $REHEARSAL;"
+    host.program("chown", "true")
+    binds = host.run(
+        f"{prepare} service=$(future_service); use_future_environment; bind_environment_files; echo $binds"
+    )
+    (visible,) = [bind.partition(":")[0] for bind in binds.split() if bind.endswith(f":{original}")] or [str(original)]
+    assert original.read_text() == environment
+    return host.run(f"{prepare} {{ small_java; echo '. {visible}; printenv OPENSEARCH_JAVA_OPTS'; }} | bash -e")
+
+
+@pytest.mark.parametrize(
+    ("environment", "own"),
+    [
+        ("#OPENSEARCH_JAVA_OPTS=", []),
+        ("OPENSEARCH_JAVA_OPTS=-Dlog4j2.formatMsgNoLookups=true", ["-Dlog4j2.formatMsgNoLookups=true"]),
+        ('OPENSEARCH_JAVA_OPTS="-Xms31g -Xmx31g"\n', ["-Xms31g", "-Xmx31g"]),
+        ('export OPENSEARCH_JAVA_OPTS="$OPENSEARCH_JAVA_OPTS -Xmx31g"\n', ["-Xmx31g"]),
+    ],
+)
+def test_the_environment_file_cannot_cancel_the_small_heap(host: AgentShell, environment: str, own: list[str]) -> None:
+    assert run_start_script(host, environment).split()[:-2] == [*own, "-Xms512m", "-Xmx512m", "-XX:-AlwaysPreTouch"]
+
+
+@pytest.mark.parametrize("source", ["new", "restored"])
+def test_the_small_heap_follows_the_file_that_an_upgrade_or_rollback_installs(host: AgentShell, source: str) -> None:
+    host.write(f"rehearsal/{source}{host.folder}/{ENVIRONMENT}", "OPENSEARCH_JAVA_OPTS=-Xmx9g\n")
+    assert run_start_script(host, "OPENSEARCH_JAVA_OPTS=-Xmx8g\n").startswith("-Xmx9g -Xms512m -Xmx512m")
+
+
+def test_the_environment_file_cannot_redirect_the_copy_to_other_settings(host: AgentShell) -> None:
+    assert "-Xmx512m" in run_start_script(host, f"OPENSEARCH_PATH_CONF={host.folder}/config/\n")
+    output = run_start_script(host, "export OPENSEARCH_PATH_CONF=/etc\n")
+    assert f"sets OPENSEARCH_PATH_CONF to /etc, but the unit has {host.folder}/config" in output
+    assert "-Xmx" not in output
+
+
+def test_a_temporary_directory_that_only_the_start_script_sets_is_replaced_too(host: AgentShell) -> None:
+    host.write("jna/file", "")
+    host.write(ENVIRONMENT, f'export OPENSEARCH_JAVA_OPTS="-Xmx1g -Djna.tmpdir={host.folder}/jna"\n')
+    assert host.run(f"{HERE} ENVIRONMENT_DIRECTORIES=$HOST/default; temporary_directories") == f"{host.folder}/jna\n"

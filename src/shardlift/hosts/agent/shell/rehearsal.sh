@@ -63,6 +63,7 @@ start_rehearsal() { # yes|no FUNCTION that lays out the copy
     bind_temporary_directories
     test "$1" = no || fill_data_copies
     heap_mib=$(copied_heap_mib)
+    bind_environment_files || rehearsed unknown "the agent cannot write to $REHEARSAL"
     readlink /proc/self/ns/net >"$REHEARSAL/outside"
     ip -o address show scope global >"$REHEARSAL/addresses"
     inputs=$(rehearsal_inputs 2>&1 | sha256sum)
@@ -98,8 +99,8 @@ is_hidden_for_real() { # PATH: whether the upgrade itself will remove it from th
 
 temporary_directories() { # print those that the environment and the JVM options name, if the node will find them
     {
-        setting "${prefix}_TMPDIR"
-        { setting "${prefix}_JAVA_OPTS" && as_engine find -L "$conf" -name '*.options' -type f -exec sed 's/#.*//' {} +; } |
+        list_variable_values "${prefix}_TMPDIR"
+        { list_variable_values "${prefix}_JAVA_OPTS" && as_engine find -L "$conf" -name '*.options' -type f -exec sed 's/#.*//' {} +; } |
             tr ' ' '\n' | sed -nE 's/^([0-9-]+:)?-D(java\.io|jna)\.tmpdir=//p'
     } 2>/dev/null | sed 's,/*$,,' | grep ^/ | grep -vxE '/tmp|/var/tmp|/dev/shm' | quotable_paths | sort -u |
         while IFS= read -r each; do
@@ -268,13 +269,6 @@ check_sandbox() { # print the commands for that
 END
     printf '%s\n' "$folders" | sed "s,.*,    test -e '&/$COPY_MARK' || refuse 'a directory in place of &',"
     repositories | sed "s,.*,    test ! -w '&' || refuse 'a read-only view of &',"
-}
-
-small_java() { # print the command for it. The copy needs less time if it neither touches its whole heap nor optimizes its code.
-    cat <<END
-export ${prefix}_JAVA_OPTS="\${${prefix}_JAVA_OPTS-} -Xms${heap_mib}m -Xmx${heap_mib}m -XX:-AlwaysPreTouch \\
-        -XX:TieredStopAtLevel=1 -XX:-HeapDumpOnOutOfMemoryError"
-END
 }
 
 copied_node() { # print the script that the service user runs in the sandbox

@@ -106,6 +106,7 @@ sandbox_start() { # MIB SECONDS yes|no FREE; yes: the node keeps the data of its
     (cd "$SANDBOX/config" && as_engine rm -f "./$product.keystore")
     bind_data_copies
     bind_temporary_directories
+    bind_environment_files || rehearsed unknown "the agent cannot write to $SANDBOX"
     sandbox_node >"$SANDBOX/node"
     { copied_unit && printf '%s\n' '[Service]' RuntimeMaxSec=infinity; } >"/run/systemd/system/$copy"
     # systemd has forgotten the unit of the last start, unless something still refers to it.
