@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from collections.abc import Mapping
+from dataclasses import dataclass, field
 
 from shardlift.model.finding import Finding
 from shardlift.model.image import EngineKind, Version
@@ -99,7 +100,8 @@ class HostReport:
     `cannot_empty`: cause and remedy if the agent would refuse to empty the node. `cannot_restore`: the same if the
     running version is no longer installed, and a revert, rejection or rollback could not restore it.
 
-    Only a Compose service has `findings`, `diffs` (what an upgrade changes in files) and `publishes_port`.
+    Only a Compose service has `findings`, `diffs` (what an upgrade changes in files), `publishes_port` and
+    `setting_files` (the project file that sets each setting through a variable).
 
     A report for a restart has only what a start meets. `transport_certificates`: the files with which the node proves
     itself to others. `scripted`: an operator's script runs before the start, and may repair anything. `unasked`: why
@@ -142,3 +144,4 @@ class HostReport:
     findings: tuple[Finding, ...] = ()
     diffs: tuple[str, ...] = ()
     publishes_port: bool = False
+    setting_files: Mapping[str, str] = field(default_factory=dict)

@@ -5,6 +5,7 @@
 #
 #     keepable BYTES, keep release|data, verify, untouched, return ATTEMPT, free    as in kept.sh
 #     store-image, print-image SHA256, verify-image SHA256    the output of `docker save`, in the rollback data
+#     list-image, list-stored-image SHA256    the manifest and blobs of such an archive: on standard input, or stored
 #     backup, restore       the mounted configuration directory
 #     fingerprint           a digest that changes when an engine writes the node's metadata; freezes the backup
 #     data-paths, empty     fail unless the data can be moved aside; move it aside
@@ -95,6 +96,13 @@ verify_image() { # SHA256
         damaged "the old image is gone, and its copy $keeping/image.tar is missing or has changed"
 }
 
+LIST_BLOB='case $TAR_FILENAME in
+manifest.json) printf "manifest\t%s\n" "$(tr -d "\t\n")" ;;
+*) printf "blob\t%s\t%s\n" "$TAR_FILENAME" "$(sha256sum | cut -c 1-64)" ;;
+esac'
+
+list_image() { tar --ignore-zeros --exclude='*/layer.tar' --to-command="$LIST_BLOB" -xf "$1"; } # ARCHIVE
+
 # --- the sandbox
 
 available_kib() { awk '/^MemAvailable/ { print $2 }' /proc/meminfo; }
@@ -146,6 +154,8 @@ main() {
     return) return_to_kept "$1" ;;
     free) free_kept ;;
     store-image) store_image ;;
+    list-image) list_image - ;;
+    list-stored-image) list_image "$keeping/image.tar" || verify_image "$1" ;;
     verify-image) verify_image "$1" ;;
     print-image) verify_image "$1" && cat "$keeping/image.tar" ;;
     backup) save_mounted_configuration ;;
