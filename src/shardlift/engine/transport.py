@@ -78,6 +78,7 @@ class Transport:
         self.timeout_s = request_timeout_s
         self._last_good = next(iter(endpoints))
         self._urls = {name: _base(url) for name, url in endpoints.items()}
+        self.sends_credentials = authorization is not None
         login = {} if authorization is None else {"Authorization": authorization}
         self._headers = {"Content-Type": "application/json", "User-Agent": "shardlift", **login}
         self._tls = tls
@@ -131,6 +132,8 @@ class Transport:
         if good or (status in call.answers and isinstance(body, Mapping)):
             self.names.translate(body)
             return body
+        if status == HTTPStatus.UNAUTHORIZED and not self.sends_credentials:
+            raise CallError(f"{name} requires authentication", status)
         raise CallError(_refusal(name, status, error_reason(body, text)), status)
 
     async def _exchange(self, call: Call, url: URL) -> tuple[int, str, str]:
@@ -241,7 +244,8 @@ class _Attempt:
             ) from None
         if not may_pass(status):
             self._transport.answered(name)
-            raise EngineError(f"{self._what()}: {reason}", status=status, remedy=remedy_for(status)) from None
+            remedy = remedy_for(status, sent_credentials=self._transport.sends_credentials)
+            raise EngineError(f"{self._what()}: {reason}", status=status, remedy=remedy) from None
         if _untrusted(error.cause):
             self._remedy = "renew an expired certificate; if it is new, adopt the cluster again with its CA file"
         # The last try may have almost no time. Its timeout must not hide what the node said before.
@@ -284,10 +288,15 @@ def _place(asked: URL, target: str) -> str:
     return printable(place)[:_LENGTH_MAX]
 
 
-def remedy_for(status: int | None) -> str | None:
+def remedy_for(status: int | None, *, sent_credentials: bool = True) -> str | None:
     """Return what to do about a redirect or a refused login, None for other refusals."""
     if redirects(status):
         return "Shardlift does not follow redirects: specify the engine's own URL, with https if it uses TLS"
+    if status == HTTPStatus.UNAUTHORIZED and not sent_credentials:
+        return (
+            "specify --user, --api-key-file, --token-file, or a --client-cert that the cluster accepts. If the cluster "
+            "is already adopted, adopt it again with that option"
+        )
     if status == HTTPStatus.UNAUTHORIZED:
         return "check the username and password, the API key or the token"
     if status == HTTPStatus.FORBIDDEN:

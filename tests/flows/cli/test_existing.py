@@ -39,6 +39,8 @@ class Cluster(BaseHTTPRequestHandler):
         status, document = REFUSALS.get(self.headers.get("authorization", ""), NAME)
         if self.path.startswith(("/404", "/502")):  # Kibana and proxies also answer like this
             status, document = int(self.path[1:4]), {"statusCode": 404, "error": "Not Found"}
+        if self.path.startswith("/secured") and "authorization" not in self.headers:
+            status, document = 401, {"error": {"type": "security_exception", "reason": "missing authentication"}}
         body = b"<html>" if self.path.startswith("/app") else json.dumps(document).encode()
         self.send_response(status)
         self.send_header("Content-Type", "text/html" if body == b"<html>" else "application/json")
@@ -146,6 +148,12 @@ async def test_addresses_without_a_cluster_are_explained(authority: Authority, s
         error = await refusal(Access((url,)))
         assert isinstance(error, UsageError)
         assert (error.value, says in error.message, advice in str(error.remedy)) == (url, True, True), error
+
+
+async def test_missing_credentials_are_not_reported_as_rejected(start: Start) -> None:
+    error = await refusal(Access((f"{start()}/secured",)))
+    assert error.message.endswith("requires authentication")
+    assert "--user" in str(error.remedy)
 
 
 async def test_a_refused_login_names_what_is_missing(start: Start) -> None:

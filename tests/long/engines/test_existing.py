@@ -73,7 +73,7 @@ def _removed_settings(shardlift, cluster: SecuredCluster, words: tuple[str, ...]
 def _refusals(shardlift, monkeypatch, cluster: SecuredCluster, ca: tuple[str, str]) -> None:
     url = cluster.nodes[0].url
     for code, words, says in (
-        (1, (url, *ca), "rejected the credentials"),
+        (1, (url, *ca), "requires authentication"),
         (2, (url, "--user", LOGIN[0]), "an untrusted CA"),
         (2, (url.replace("https", "http"), "--user", LOGIN[0]), "if the cluster uses TLS"),
     ):
