@@ -10,8 +10,10 @@ import re
 import signal
 import ssl
 import sys
+import uuid
 from contextlib import suppress
 from http.server import BaseHTTPRequestHandler, HTTPServer
+from pathlib import Path
 from urllib.request import Request, urlopen
 
 
@@ -50,6 +52,18 @@ class Status(BaseHTTPRequestHandler):
         self.wfile.write(body.encode())
 
 
+def reject_superuser() -> None:
+    """Kibana 8 and later exit if they are configured with the user `elastic`. A variable overrides the file."""
+    if os.environ["PRODUCT"] == "kibana" and int(os.environ["VERSION"].partition(".")[0]) >= 8:
+        in_file = re.findall(r'(?m)^elasticsearch.username: "?(\w+)', Path("config/kibana.yml").read_text())
+        if (os.environ.get("ELASTICSEARCH_USERNAME") or "".join(in_file)) == "elastic":
+            print(' FATAL  Error: [config validation of [elasticsearch].username]: value of "elastic" is forbidden.')
+            sys.exit(78)
+
+
 if __name__ == "__main__":
+    reject_superuser()
+    if not (identity := Path("data/uuid")).exists():
+        identity.write_text(str(uuid.uuid4()))
     signal.signal(signal.SIGTERM, lambda *_: sys.exit())
     HTTPServer(("0.0.0.0", 5601), Status).serve_forever()
