@@ -4,17 +4,16 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from itertools import takewhile
 from typing import Any
 
-from ruamel.yaml import YAML
-from ruamel.yaml.error import MarkedYAMLError, YAMLError
 from ruamel.yaml.nodes import MappingNode, Node, ScalarNode, SequenceNode
 
 from shardlift.errors import DriverError
 from shardlift.hosts.compose.container import HOLD_MESSAGE
 from shardlift.hosts.compose.file_edit import line_ending
+from shardlift.hosts.compose.yaml_nodes import convert_to_data, list_entries, parse_nodes
 from shardlift.hosts.configuration.change import require_short
 
 Path = tuple[str, ...]
@@ -24,6 +23,8 @@ Path = tuple[str, ...]
 _HOLD = f'entrypoint: [sh, -c, "echo {HOLD_MESSAGE}; trap exit TERM; sleep infinity & wait"]'
 _HOLD_NOTE = "  # temporary, see `shardlift status`"
 _DISABLED = "#shardlift#"
+_ANCHOR_KEY = "x-shardlift-shared"
+_PROPERTIES = re.compile(r"(?:[&!]\S{1,200}\s{1,200}){0,2}")  # an anchor and a tag
 _PLAIN = re.compile(r"[A-Za-z][\w./:@,=-]*[\w]|\d+\.\d+\.\d[\w.-]*")
 
 
@@ -33,25 +34,18 @@ class ComposeFile:
     def __init__(self, name: str, text: str) -> None:
         require_short(text, name)
         self.name, self.text = name, text
-        try:
-            self._root: Node | None = YAML(typ="safe", pure=True).compose(text)
-        except YAMLError as error:  # its message quotes the file, which can have passwords
-            mark = error.problem_mark if isinstance(error, MarkedYAMLError) else None
-            place = f" at line {mark.line + 1}" if mark else ""
-            raise DriverError(
-                f"{name} is not one valid YAML document{place}", remedy="fix it, then try again"
-            ) from None
+        self._root, self._aliases = parse_nodes(name, text)
 
     def find(self, *path: str) -> Node | None:
         """Return the value at this path, through aliases and merges. For `NAME=value`, that is the whole item."""
         node = self._root
         for key in path:
-            node = next((value for name, _, value in _list_entries(node) if name == key), None)
-        return node
+            node = next((value for name, _, value in list_entries(node) if name == key), None)
+        return None if node is None else self._aliases.get(node, node)
 
     def resolve(self, *path: str) -> Any:
         """Return the value at this path as plain data. Variables are not interpolated."""
-        return _to_data(self.find(*path))
+        return convert_to_data(self.find(*path))
 
     def get_source(self, node: Node) -> str:
         return self.text[node.start_mark.index : node.end_mark.index]
@@ -59,34 +53,56 @@ class ComposeFile:
     def replace_source(self, node: Node, source: str) -> str:
         return self.text[: node.start_mark.index] + source + self.text[node.end_mark.index :]
 
-    def set_value(self, path: Path, value: str) -> str:
-        """Set a value in the service itself. An inherited one is overridden."""
+    def set_value(self, path: Path, value: str | None) -> str:
+        """Set a value in the service itself. An inherited one is overridden. None unsets a variable."""
         parent, name = self._require_own(path[:-1]), path[-1]
-        is_list = isinstance(parent, SequenceNode)
-        entry = f"- {_quote(f'{name}={value}')}" if is_list else f"{name}: {_quote(value)}"
+        is_list, is_service = isinstance(parent, SequenceNode), parent is self.find(*path[:2])
+        if value is None:
+            entry = f"- {name}" if is_list else f"{name}: null"
+        else:
+            value = f"{name}={value}" if is_list else value
+            entry = f"- {_quote(value)}" if is_list else f"{name}: {_quote(value)}"
         key, own = self._find_own(parent, name)
         if key is None or own is None:
-            return self._insert(parent, entry)
-        if not _is_alias(key, own):
-            quote = self.get_source(own)[:1]
-            source = f"{name}={value}" if is_list else value
-            return self.replace_source(own, f"{quote}{source}{quote}" if quote in {"'", '"'} else _quote(source))
+            return self._insert(parent, entry) if is_service else self._append(parent, entry)
         start, end = self._find_lines(key, own)
-        return self.text[:start] + re.sub(r"\*\S+", _quote(value), self.text[start:end], count=1) + self.text[end:]
+        if own in self._aliases.values():
+            if not is_service:
+                raise self._build_anchor_error(path)
+            renamed = self.replace_source(key, _ANCHOR_KEY)  # Compose ignores this key, and the aliases keep the value
+            return renamed[:start] + self._format_lines(parent, entry) + renamed[start:]
+        if value is None or not own.value:
+            return self._replace_lines(start, end, self._format_lines(parent, entry))
+        return self.replace_source(own, _restyle(self.get_source(own), value))
 
     def remove(self, path: Path) -> str:
-        """Remove a variable. One that comes from elsewhere gets an empty value, which the entrypoints ignore."""
+        """Remove a variable. One that comes from elsewhere is unset, and so is the only entry of a block."""
         parent = self._require_own(path[:-1])
         key, own = self._find_own(parent, path[-1])
-        if key is None or own is None or len(parent.value) == 1:
-            return self.set_value(path, "")
+        if key is None or own is None or len(parent.value) == 1 or own in self._aliases.values():
+            return self.set_value(path, None)
         start, end = self._find_lines(key, own)
-        return self.text[:start] + self.text[end:]
+        rest = ComposeFile(self.name, self._replace_lines(start, end, ""))
+        return rest.text if rest.find(*path) is None else rest.remove(path)
 
     def rename(self, path: Path, name: str) -> str | None:
         """Rename a variable, and keep its value as it is written. Return None if the service inherits it."""
         key, _ = self._find_own(self._require_own(path[:-1]), path[-1])
         return None if key is None else self.replace_source(key, self.get_source(key).replace(path[-1], name, 1))
+
+    def open_block(self, service: str, name: str) -> str:
+        """Give the service a block of its own, if possible. It merges the mapping that the service has shared."""
+        parent, shared = self._require_own(("services", service)), self.find("services", service, name)
+        key, own = self._find_own(parent, name)
+        if shared is None:
+            return self._insert(parent, f"{name}:")
+        if own is shared or not isinstance(shared, MappingNode) or not shared.anchor:
+            return self.text
+        merge = f"  <<: *{shared.anchor}"
+        if key is None or own is None:
+            return self._insert(parent, f"{name}:", merge)
+        start, end = self._find_lines(key, own)
+        return self._replace_lines(start, end, self._format_lines(parent, f"{name}:", merge))
 
     def hold(self, service: str) -> str:
         """Replace the service's program with a placeholder. Its own entrypoint becomes a comment."""
@@ -97,6 +113,8 @@ class ComposeFile:
         start, end = self._find_lines(key, own)
         if HOLD_MESSAGE in self.text[start:end]:
             return self.text
+        if any(start <= anchor.start_mark.index < end for anchor in self._aliases.values()):
+            raise self._build_anchor_error(("services", service, "entrypoint"))
         line: str = " " * key.start_mark.column + _HOLD + _HOLD_NOTE + line_ending(self.text)
         return self.text[:start] + line + re.sub(r"(?m)^(?=.)", _DISABLED, self.text[start:end]) + self.text[end:]
 
@@ -122,9 +140,11 @@ class ComposeFile:
         node = self.find(*path[:1])
         for name in path[1:]:
             key, node = self._find_own(node, name)
-            if key is None or node is None or _is_alias(key, node):
+            if key is None or node is None or node in self._aliases:
                 node = None
                 break
+            if isinstance(node, ScalarNode) and not node.value:  # a new block, which gets the position of its key
+                node = MappingNode("", [], key.start_mark, key.end_mark)
         if not isinstance(node, MappingNode | SequenceNode) or node.flow_style:
             raise DriverError(
                 f"Shardlift cannot edit {'.'.join(path)} in {self.name} without changing other lines",
@@ -132,24 +152,55 @@ class ComposeFile:
             )
         return node
 
+    def _build_anchor_error(self, path: Path) -> DriverError:
+        return DriverError(
+            f"{'.'.join(path)} in {self.name} has an anchor that other lines refer to",
+            remedy="move the anchor to a top-level `x-` entry",
+        )
+
     def _find_own(self, parent: Node | None, name: str) -> tuple[Node | None, Node | None]:
-        entries = _list_entries(parent, merged=False)
+        entries = list_entries(parent, merged=False)
         return next(((key, value) for found, key, value in entries if found == name), (None, None))
 
     def _find_lines(self, key: Node, value: Node) -> tuple[int, int]:
         """Return the range of the whole lines of an entry."""
-        last = value
-        while isinstance(last, MappingNode | SequenceNode) and not last.flow_style:
-            last = last.value[-1][1] if isinstance(last, MappingNode) else last.value[-1]
-        end = self.text.find("\n", max(last.end_mark.index, key.end_mark.index) - 1)
-        return self.text.rfind("\n", 0, key.start_mark.index) + 1, len(self.text) if end < 0 else end + 1
+        return self.text.rfind("\n", 0, key.start_mark.index) + 1, self._find_end(key, value)
 
-    def _insert(self, parent: MappingNode | SequenceNode, entry: str) -> str:
-        first = parent.value[0][0] if isinstance(parent, MappingNode) else parent.value[0]
-        start = self.text.rfind("\n", 0, first.start_mark.index) + 1
-        line = self.text[start : first.start_mark.index]
-        indent = line[: len(line) - len(line.lstrip(" "))]
-        return self.text[:start] + indent + entry + line_ending(self.text) + self.text[start:]
+    def _find_end(self, key: Node, value: Node) -> int:
+        """Return the end of an entry's last line. A block or an empty value ends only where the next entry starts."""
+        if value not in self._aliases and not getattr(value, "flow_style", False):
+            if isinstance(value, MappingNode) and value.value:
+                return self._find_end(*value.value[-1])
+            if isinstance(value, SequenceNode):
+                return self._find_end(value.value[-1], value.value[-1])
+        last = value if self.get_source(value) else key
+        end = self.text.find("\n", last.end_mark.index - 1)
+        return len(self.text) if end < 0 else end + 1
+
+    def _find_first_line(self, parent: MappingNode | SequenceNode) -> int:
+        first = parent.value[0] if parent.value else parent
+        key = first[0] if isinstance(first, tuple) else first
+        return self.text.rfind("\n", 0, key.start_mark.index) + 1
+
+    def _format_lines(self, parent: MappingNode | SequenceNode, *entries: str) -> str:
+        """Return the entries with the indentation of the block, and the line ending of the file."""
+        rest = self.text[self._find_first_line(parent) :]
+        indent = len(rest) - len(rest.lstrip(" ")) + (0 if parent.value else 2)
+        return "".join(" " * indent + entry + line_ending(self.text) for entry in entries)
+
+    def _insert(self, parent: MappingNode | SequenceNode, *entries: str) -> str:
+        start = self._find_first_line(parent)
+        return self.text[:start] + self._format_lines(parent, *entries) + self.text[start:]
+
+    def _append(self, parent: MappingNode | SequenceNode, entry: str) -> str:
+        end = self._find_end(parent, parent)
+        separator = "" if self.text[end - 1] == "\n" else line_ending(self.text)
+        return self._replace_lines(end, end, separator + self._format_lines(parent, entry))
+
+    def _replace_lines(self, start: int, end: int, lines: str) -> str:
+        """A file without a final line ending does not get one."""
+        text = self.text[:start] + lines + self.text[end:]
+        return text if self.text.endswith("\n") else text.removesuffix(line_ending(text))
 
 
 def list_includes(file: ComposeFile) -> Iterator[str]:
@@ -159,28 +210,12 @@ def list_includes(file: ComposeFile) -> Iterator[str]:
         yield from [paths] if isinstance(paths, str) else paths
 
 
-def _list_entries(node: Node | None, *, merged: bool = True) -> Iterator[tuple[str, Node, Node]]:
-    """Yield the name, key and value of each entry, own ones first. A list item is both key and value."""
-    if isinstance(node, SequenceNode):
-        yield from ((item.value.partition("=")[0], item, item) for item in node.value if isinstance(item, ScalarNode))
-    elif isinstance(node, MappingNode):
-        yield from ((key.value, key, value) for key, value in node.value if key.value != "<<")
-        for key, value in node.value if merged else ():
-            if key.value == "<<":
-                sources: Sequence[Node] = value.value if isinstance(value, SequenceNode) else [value]
-                yield from (entry for source in sources for entry in _list_entries(source))
-
-
-def _to_data(node: Node | None) -> Any:
-    if isinstance(node, MappingNode):
-        return {name: _to_data(value) for name, _, value in reversed(list(_list_entries(node)))}
-    if isinstance(node, SequenceNode):
-        return [_to_data(item) for item in node.value]
-    return None if node is None else node.value
-
-
-def _is_alias(key: Node, value: Node) -> bool:
-    return bool(value.start_mark.index < key.start_mark.index)
+def _restyle(source: str, value: str) -> str:
+    """Return the source of a new value, with the anchor, tag and quotes of the old one."""
+    scalar = _PROPERTIES.sub("", source, count=1)
+    quote, line_endings = scalar[:1], scalar[len(scalar.rstrip()) :]  # a block scalar includes its line endings
+    can_keep_quotes = quote in {"'", '"'} and quote not in value and "\\" not in value
+    return source.removesuffix(scalar) + (f"{quote}{value}{quote}" if can_keep_quotes else _quote(value)) + line_endings
 
 
 def _quote(value: str) -> str:

@@ -59,7 +59,10 @@ class FileEdit:
             high = next((positions[at] for at in range(end, len(before)) if at in positions), len(lines))
             source, target = (before[start:end], new) if forward else (new, before[start:end])
             if source and (found := _find(lines, source, low, high)) is not None:
-                lines[found : found + len(source)] = target
+                # A block that this edit has opened stays if other entries were added to it.
+                following = _measure_indent(lines[found + len(source) :])
+                if forward or not following > _measure_indent(source) >= _measure_indent(before[end:]):
+                    lines[found : found + len(source)] = target
             elif target and _find(lines, target, low, high) is None:
                 if not source:
                     lines[low:low] = target
@@ -80,6 +83,12 @@ def _split(text: str) -> list[str]:
     """Return the lines with their endings. The last one gets one if it has none."""
     whole = text if text.endswith("\n") else text + line_ending(text)
     return [f"{line}\n" for line in whole.split("\n")[:-1]]
+
+
+def _measure_indent(lines: Sequence[str]) -> int:
+    """Return the indentation of the first line that is neither empty nor a comment."""
+    first = next((line for line in lines if line.strip() and not line.lstrip().startswith("#")), "")
+    return len(first) - len(first.lstrip(" "))
 
 
 def _qualify(lines: Sequence[str]) -> list[tuple[str, ...]]:
