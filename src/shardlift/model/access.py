@@ -5,6 +5,13 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
+DOCKER_CLIENT_VARIABLES = (
+    "PATH", "PWD", "XDG_RUNTIME_DIR", "SSH_AUTH_SOCK", "DOCKER_HOST", "DOCKER_CONTEXT", "DOCKER_CONFIG",
+    "DOCKER_CERT_PATH", "DOCKER_TLS", "DOCKER_TLS_VERIFY", "DOCKER_API_VERSION", "DOCKER_AUTH_CONFIG",
+    "DOCKER_CUSTOM_HEADERS", "DOCKER_DEFAULT_PLATFORM", "DOCKER_BUILDKIT",
+)  # fmt: skip
+"""They must be the same for all Docker commands, so they come from the login on the host, and cannot be stored."""
+
 
 @dataclass(frozen=True, slots=True)
 class SshLogin:
@@ -35,10 +42,11 @@ class ComposeNode:
 
 @dataclass(frozen=True, slots=True)
 class ComposeProject:
-    """A Docker Compose project. A request has only `directory` and `host`, and adoption finds the rest.
+    """A Docker Compose project. A request has only `directory`, `host` and `variables`, and adoption finds the rest.
 
     `host`: empty for this machine. `sudo`: Docker commands need it. `docker_id`: the ID of the Docker engine. `files`
-    and `env_files`: those with which the containers were created. `nodes`: by node name.
+    and `env_files`: those with which the containers were created. `nodes`: by node name. `variables`: those that the
+    user's shell provides to Compose. They are secret.
     """
 
     directory: str
@@ -49,6 +57,7 @@ class ComposeProject:
     files: tuple[str, ...] = ()
     env_files: tuple[str, ...] = ()
     nodes: Mapping[str, ComposeNode] = field(default_factory=dict)
+    variables: Mapping[str, str] = field(default_factory=dict, repr=False)
 
 
 @dataclass(frozen=True, slots=True)

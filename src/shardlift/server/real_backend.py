@@ -82,7 +82,7 @@ class RealBackend(Backend):
 
     def _open_project(self, access: Access) -> ComposeConnection:
         assert access.ssh is not None and access.compose is not None, "it is a Compose project"  # noqa: PT018
-        key = access.ssh.user, access.ssh.sudo_password, repr(access.compose)
+        key = access.ssh.user, access.ssh.sudo_password, repr((access.compose, access.compose.variables))
         if key not in self._projects:
             self._projects[key] = ComposeConnection(access.ssh, access.compose, self._settings)
         return self._projects[key]

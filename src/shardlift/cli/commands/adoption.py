@@ -25,6 +25,7 @@ from shardlift.cli.options.login import (
     User,
     access_of,
     host_access,
+    read_compose_variables,
 )
 from shardlift.errors import UsageError
 from shardlift.text.printed import command
@@ -41,6 +42,10 @@ def adopt(
     compose: Annotated[
         str | None,
         typer.Option(metavar="DIRECTORY", help="Directory of the Docker Compose project that runs the nodes."),
+    ] = None,
+    compose_env: Annotated[
+        list[str] | None,
+        typer.Option(metavar="NAME", help="Store this shell variable, encrypted, for the Compose files. Repeatable."),
     ] = None,
     here: Annotated[bool, typer.Option("--here", help="Manage the nodes on this machine, using sudo.")] = False,
     user: User = None,
@@ -63,6 +68,8 @@ def adopt(
     if not url and compose is None:
         raise UsageError("the URL is missing", field="URL", remedy="specify the cluster's URL, or --compose DIRECTORY")
     hosts = host_access(ssh, sudo_password_file, here=here, compose=compose)
+    if variables := read_compose_variables(compose_env or (), compose):
+        hosts["compose"]["variables"] = variables
     access = access_of(
         url or "", user=user, password_file=password_file, api_key_file=api_key_file, token_file=token_file,
         client_cert=client_cert, ca=ca, fingerprint=fingerprint, insecure=insecure,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import base64
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Annotated
 
@@ -98,6 +98,25 @@ def ssh_login(ssh: str | None, sudo_password_file: str | None) -> Document | Non
         )
     password = _secret(sudo_password_file, "--sudo-password-file", "SHARDLIFT_SUDO_PASSWORD")
     return {"user": ssh[:-1] or None, "sudo_password": password}
+
+
+def read_compose_variables(names: Sequence[str], compose: str | None) -> dict[str, str]:
+    """Return the values of `--compose-env`, from this process's environment."""
+    for argument in names:
+        name, has_value, _ = argument.partition("=")
+        if compose is None:
+            problem, remedy = "--compose-env requires --compose", "add --compose DIRECTORY, or omit --compose-env"
+        elif has_value:
+            problem, remedy = "--compose-env takes no value", "export the variable, and specify only its name"
+        elif name not in os.environ:
+            problem, remedy = (
+                "this variable is not set",
+                "export it with the value that the containers were created with",
+            )
+        else:
+            continue
+        raise UsageError(problem, field="--compose-env", value=name, remedy=remedy)
+    return {name: os.environ[name] for name in names}
 
 
 def host_access(ssh: str | None, sudo_password_file: str | None, *, here: bool, compose: str | None) -> Document:

@@ -124,6 +124,12 @@ class ComposeBody(Body):
 
     directory: str = Field(min_length=1, max_length=4096, description="Directory of the Compose file")
     host: str | None = Field(default=None, max_length=255, description="SSH host; null for the server's machine")
+    variables: dict[str, str] = Field(
+        default={}, description="Shell variables that the Compose files need. They are stored encrypted"
+    )
+
+    def build_project(self) -> ComposeProject:
+        return ComposeProject(self.directory, self.host or "", variables=self.variables)
 
 
 class AdoptBody(AccessBody):
@@ -144,7 +150,7 @@ class AdoptBody(AccessBody):
 
     def access(self) -> Access:
         login = None if self.ssh is None else SshLogin(self.ssh.user, self.ssh.sudo_password)
-        project = ComposeProject(self.compose.directory, self.compose.host or "") if self.compose else None
+        project = self.compose.build_project() if self.compose else None
         return with_hosts(super().access(), login, here=self.here, project=project)
 
 

@@ -273,6 +273,20 @@ class Adoption:
         compose = ComposeProject(known.compose.directory, known.compose.host) if known.compose else None
         return Access(known.urls, ca_pem=known.ca_pem, fingerprint=known.fingerprint, ssh=ssh, compose=compose)
 
+    @needs(Right.ADOPT)
+    async def keep_variables(self, project_id: str, name: str, access: Access) -> Access:
+        """Add the stored variables of the same Compose project, for a client that cannot provide them."""
+        before, requested = await self._known(project_id, name), access.compose
+        if before is None or requested is None:
+            return access
+        try:
+            known = access_of(self._encryption, before).compose
+        except ShardliftError:  # a lost master key must not prevent a new adoption
+            return access
+        if known is None or (known.directory, known.host) != (requested.directory, requested.host):
+            return access
+        return replace(access, compose=replace(requested, variables=known.variables))
+
     def _running(self, cluster: Cluster, node: Node, member: NodeSeen | None) -> Node:
         if member is None:
             return node

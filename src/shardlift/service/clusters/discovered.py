@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 
 from shardlift.errors import UsageError
 from shardlift.model import Access, ClusterSettings, NodeSeen, SshLogin
-from shardlift.model.access import ComposeProject
+from shardlift.model.access import DOCKER_CLIENT_VARIABLES, ComposeProject
 from shardlift.system.machine import read_machine_id
 
 _HOST = re.compile(r"\w[\w.-]{0,254}|[\da-fA-F]{0,4}(:[\da-fA-F.]{0,15}){2,7}")
@@ -41,6 +41,8 @@ def with_hosts(access: Access, login: SshLogin | None, *, here: bool, project: C
             value=project.host,
             remedy="specify only the host, and set its port in your SSH configuration",
         )
+    for name, value in project.variables.items() if project else ():
+        _validate_variable(name, value)
     if here and project is not None and project.host:
         raise UsageError(
             f"the project is on {project.host}, not on this machine", field="here", remedy="specify only one of them"
@@ -48,3 +50,15 @@ def with_hosts(access: Access, login: SshLogin | None, *, here: bool, project: C
     if here or (project is not None and not project.host):
         login = SshLogin(None, login.sudo_password if login else None, machine=read_machine_id())
     return replace(access, ssh=login or (SshLogin() if project else None), compose=project)
+
+
+def _validate_variable(name: str, value: str) -> None:
+    if not (name.isascii() and name.isidentifier()):
+        problem, remedy = "this is not the name of a shell variable", "use only letters, digits and underscores"
+    elif name in DOCKER_CLIENT_VARIABLES:
+        problem, remedy = "this variable controls the Docker client", "set it for Shardlift's user on the Docker host"
+    elif "\0" in value or value.encode(errors="replace").decode() != value:
+        problem, remedy = "the variable's value is not text", "use UTF-8, without null characters"
+    else:
+        return
+    raise UsageError(problem, field="--compose-env", value=name.partition("=")[0], remedy=remedy)

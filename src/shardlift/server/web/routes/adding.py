@@ -178,7 +178,9 @@ async def adopt(visit: Visit) -> Response:
         if not form["name"]:
             raise UsageError("the name is missing", field="name", remedy="enter a name for the cluster")
         meant = form["replace"] == "yes" and form["known"] == form["name"]
-        adopted = await service.adopt(await _project(visit), form["name"], access, replaces=meant)
+        project_id = await _project(visit)
+        access = await service.adoption.keep_variables(project_id, form["name"], access)
+        adopted = await service.adopt(project_id, form["name"], access, replaces=meant)
     except ShardliftError as error:
         if isinstance(error, OtherClusterError):
             error.remedy = f"choose a different name, such as {error.free}"
