@@ -126,6 +126,12 @@ DASHBOARDS_SERVICE = f"""\
 """
 
 
+def define_idle_service(name: str, *lines: str) -> str:
+    """Return a service that only keeps running, and stops immediately."""
+    entries = (f"image: {images.HELPER}", "command: sleep infinity", "stop_signal: SIGKILL", *lines)
+    return f"  {name}:\n" + "".join(f"    {entry}\n" for entry in entries)
+
+
 def start_opensearch(project: Project, data: str, more: str = "") -> None:
     """One unnamed node with TLS and users. `data`: the volume `data`, or a directory such as `./data`."""
     for version in (OLD, NEW):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import sqlite3
 import ssl
 import tempfile
@@ -168,6 +169,18 @@ class Project:
         while not condition():
             assert time.monotonic() < deadline_s, self.compose("logs", "--tail=40")
             time.sleep(0.2)
+
+    def assert_refused(self, reason: str, *words: str, code: int = 3) -> str:
+        """The command must fail for this reason, without restarting a container or changing a file."""
+        starts, files = self.list_starts(), self.record_files()
+        printed = self.run(*words, code=code)
+        assert reason.lower() in printed.lower()
+        assert (self.list_starts(), self.record_files()) == (starts, files)
+        return printed
+
+    def follow_up_command(self, printed: str) -> None:
+        """Run the printed command that applies an edit."""
+        self.compose(*re.findall(r"docker compose (up -d --no-deps --force-recreate \w+)", printed)[0].split())
 
     def assert_up_changes_nothing(self) -> None:
         before = self.list_starts()

@@ -159,6 +159,9 @@ LEDGER: dict[str, Tried | Untried] = {
     "commands.sudo": Tried(1, f"{_AGENT}test_sudo_needs_no_terminal_after_the_printed_line"),
     "of_task._remedies": Untried(1, "it only searches files"),
     # Commands on Docker hosts
+    "pending_edits.advise_pending_edit": Tried(
+        1, f"{_COMPOSE}test_other_services.py::test_an_edit_during_the_task_is_applied_only_by_the_user"
+    ),
     "containers.advise_mount": Tried(2, f"{_COMPOSE}test_refusals.py::test_data_inside_the_container"),
     "dashboards._wait_until_ready": Tried(
         1, f"{_COMPOSE}test_faults.py::test_dashboards_that_do_not_start_leave_the_nodes_upgraded"

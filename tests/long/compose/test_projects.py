@@ -16,7 +16,6 @@ from tests.compose.examples import (
     FAKE,
     FAKE_NEW,
     FAKE_OLD,
-    start_fake_node,
     start_three_nodes,
     write_fake_node,
 )
@@ -49,17 +48,21 @@ def test_an_image_is_built_from_a_version_argument(project: Project, image: str)
     project.assert_nothing_left()
 
 
-def test_a_variable_that_another_service_uses_stays(project: Project) -> None:
-    shipper = f"  shipper:\n    image: {HELPER}\n    command: sleep infinity\n    environment: [TAG=$VERSION]\n"
-    start_fake_node(project, shipper)
-    text, started = project.read(), project.inspect("shipper")["State"]["StartedAt"]
+def test_a_setting_in_an_env_file_is_unset(project: Project) -> None:
+    setting = "compatibility.override_main_response_version"
+    write_fake_node(project, "    env_file: search.env\n")
+    project.write({"compose.yaml": re.sub(r"(?s)    environment:.*?(?=    volumes)", "", project.read())})
+    project.write({"search.env": f"discovery.type=single-node\n{setting}=false\n"})
+    project.up()
+    files = project.record_files()
     project.adopt()
 
-    assert "changing VERSION would also recreate shipper" in project.run(*UPGRADE)
+    project.run(*UPGRADE)
 
-    assert (project.read(), project.read(".env")) == (text.replace("${VERSION}", FAKE_NEW), f"VERSION={FAKE_OLD}\n")
+    assert setting not in project.compose("exec", "-T", "search", "env")
     project.assert_up_changes_nothing()
-    assert project.inspect("shipper")["State"]["StartedAt"] == started
+    project.run("task", "rollback", NAME, "--yes", "--watch")
+    assert project.record_files() == files
 
 
 def test_a_host_command_upgrades_an_unnamed_node(project: Project, tmp_path: Path) -> None:
@@ -78,14 +81,19 @@ def test_a_host_command_upgrades_an_unnamed_node(project: Project, tmp_path: Pat
     assert project.list_versions() == [FAKE_NEW]
 
 
+def open_adoption_form(project: Project, web: httpx.Client) -> tuple[str, dict[str, str]]:
+    """Sign in, and return the server's URL and the fields of the form."""
+    url = json.loads((project.home / "serve.json").read_text())["address"]
+    web.get(json.loads(project.run("open", "--json"))["url"]).raise_for_status()
+    form = {"csrf": re.findall(r'data-csrf="(\w+)"', web.get(f"{url}/help").text)[0]}
+    return url, form | {"compose": str(project.directory)}
+
+
 def test_the_web_ui_adopts_and_the_css_api_upgrades(project: Project) -> None:
     start_three_nodes(project, fake=True)
     project.call("PUT", "/books", {"settings": {"number_of_replicas": 1}}).raise_for_status()
     with project.serving(), httpx.Client(follow_redirects=True, headers={"accept": "text/html"}, timeout=120) as web:
-        url = json.loads((project.home / "serve.json").read_text())["address"]
-        web.get(json.loads(project.run("open", "--json"))["url"]).raise_for_status()
-        form = {"csrf": re.findall(r'data-csrf="(\w+)"', web.get(f"{url}/help").text)[0]}
-        form |= {"compose": str(project.directory)}
+        url, form = open_adoption_form(project, web)
         assert f'name="name" value="{NAME}"' in web.post(f"{url}/add/checks", data=form).text
         web.post(f"{url}/add", data=form | {"name": NAME}).raise_for_status()
         cluster = json.loads(project.run("cluster", "show", NAME, "--json"))
@@ -105,6 +113,18 @@ def test_the_web_ui_adopts_and_the_css_api_upgrades(project: Project) -> None:
     assert project.list_versions() == [FAKE_NEW] * 3
     project.assert_up_changes_nothing()
     project.assert_nothing_left()
+
+
+def test_an_adoption_in_the_web_ui_keeps_the_stored_variables(
+    project: Project, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("TEAM", "search")
+    start_fake_node(project, "    labels: ['team=${TEAM:?}']\n")
+    project.adopt("--compose-env", "TEAM")
+    with project.serving(), httpx.Client(follow_redirects=True, headers={"accept": "text/html"}, timeout=120) as web:
+        url, form = open_adoption_form(project, web)
+        assert "/clusters/" in web.post(f"{url}/add", data=form | {"name": NAME}).raise_for_status().url.path
+        project.run("check", NAME, "--to", FAKE_NEW, "--downtime")
 
 
 def test_dashboards_wait_for_the_last_node_and_return_after_a_rejection(project: Project) -> None:

@@ -18,11 +18,8 @@ _DATA = "      - data:/usr/share/opensearch/data\n"
 
 
 def refuse(project: Project, reason: str, *words: str, code: int = 3) -> str:
-    starts, files = project.list_starts(), project.record_files()
-    printed = project.run(*(words or UPGRADE), code=code)
-    assert reason.lower() in printed.lower()
+    printed = project.assert_refused(reason, *(words or UPGRADE), code=code)
     assert SECRET not in printed
-    assert (project.list_starts(), project.record_files()) == (starts, files)
     return printed
 
 

@@ -14,7 +14,7 @@ from shardlift.hosts.compose.dashboards import is_ready_response
 from shardlift.hosts.compose.file_edit import EditConflictError, File, FileEdit
 from shardlift.hosts.compose.image_edits import plan_image_change
 from shardlift.hosts.compose.project import Project, Sources
-from shardlift.hosts.compose.settings_edits import change_environment
+from shardlift.hosts.compose.settings_edits import change_environment, list_settings
 from shardlift.hosts.protocol import Completed
 
 IMAGE = "opensearchproject/opensearch"
@@ -119,6 +119,78 @@ def test_what_cannot_be_edited_line_by_line_is_refused() -> None:
         ComposeFile("compose.yaml", TEXT).remove(("services", "quoted", "environment", "a.b"))
     with pytest.raises(DriverError, match="is reused by other"):
         plan(f"services:\n  search: &x\n    image: {IMAGE}:2.19.1\n  other:\n    <<: *x\n", image=f"{IMAGE}:2.19.1")
+
+
+@pytest.mark.parametrize(
+    "lines",
+    [
+        f"image:\t{IMAGE}:2.19.1\t# a tab",
+        f"image: >-\n      {IMAGE}:2.19.1\n",
+        f"image: !override '{IMAGE}:2.19.1'",
+        f"image: &image {IMAGE}:2.19.1\n  other:\n    image: *image",
+        f"entrypoint:\n      - sh\n      - *word\n    image: {IMAGE}:2.19.1",
+        "image: *word",
+    ],
+)
+def test_each_valid_form_is_pinned_and_held(lines: str) -> None:
+    text = f"x-word: &word text\n\t\nservices:\n  search:\n    {lines}\n    restart: always\n"
+    file, edit = ComposeFile("compose.yaml", text), pin(text, "search")
+
+    changed = ComposeFile("compose.yaml", edit.apply(file.hold("search")))
+
+    assert changed.resolve("services", "search", "image") == f"{IMAGE}:3.5.0"
+    assert len(changed.resolve("services", "search", "entrypoint")) == 3
+    assert file.list_changed_services(changed.text) == {"search"}
+    assert edit.undo(changed.release("search")) == text
+
+
+_SHARED = "x-node: &node\n  environment: &env\n    a.b: c\n    d.e: f\nservices:\n  search:\n    image: x\n"
+_UNSET = {"a.b": "null", "d.e": "null"}
+
+
+@pytest.mark.parametrize("ending", ["\n", "\r\n"], ids=["LF", "CRLF"])
+@pytest.mark.parametrize("rest", ["", "\n", "\n\n  # next\n  other:\n    environment: *env\n"], ids=repr)
+@pytest.mark.parametrize(
+    ("lines", "expected"),
+    [
+        ("environment:\n      <<: *env", _UNSET),
+        ("environment:\n      <<: *env\n      a.b: own\n      PASSED_ON:", _UNSET | {"PASSED_ON": ""}),
+        ("environment: *env", _UNSET),
+        ("<<: *node", _UNSET),
+        ("env_file: search.env", _UNSET),
+        ("environment:\n    - a.b=c\n    - d.e=f", ["d.e"]),
+        ("environment:\n      - a.b=first\n      - X=y\n      - a.b=c", ["X=y", "d.e"]),
+    ],
+)
+def test_a_removed_setting_is_never_left_empty(lines: str, expected: object, rest: str, ending: str) -> None:
+    text = f"{_SHARED}    {lines}{rest}".replace("\n", ending)
+    model = {"services": {"search": {"environment": {"a.b": "c", "d.e": "f"}}}}
+    file = ComposeFile("compose.yaml", text)
+    edits = change_environment(Sources(model, (file,), {}), "search", {}).edits
+
+    current = file.hold("search")
+    for edit in edits * 2:  # a sub-step can run twice
+        current = edit.apply(current)
+
+    assert ComposeFile("compose.yaml", current).resolve("services", "search", "environment") == expected
+    assert file.list_changed_services(current) == {"search"}
+    for edit in reversed(edits * 2):
+        current = edit.undo(current)
+    assert ComposeFile("compose.yaml", current).release("search") == text
+
+
+def test_a_new_block_stays_if_the_user_has_added_to_it() -> None:
+    model = {"services": {"search": {"environment": {"a.b": "c"}}}}
+    edits = change_environment(Sources(model, (ComposeFile("compose.yaml", _SHARED),), {}), "search", {}).edits
+    text = edits[-1].after.replace("a.b: null\n", "a.b: null\n      MINE: x\n")
+    for edit in reversed(edits):
+        text = edit.undo(text)
+    assert ComposeFile("compose.yaml", text).resolve("services", "search", "environment") == {"MINE": "x"}
+
+
+def test_settings_are_decoded_from_both_forms_of_variables() -> None:
+    variables = {"ES_SETTING_CLUSTER_INITIAL__MASTER__NODES": "one", "node.name": "two", "ES_JAVA_OPTS": "-Xmx1g"}
+    assert list_settings(variables) == {"cluster.initial_master_nodes": "one", "node.name": "two"}
 
 
 def test_an_invalid_file_is_not_quoted() -> None:

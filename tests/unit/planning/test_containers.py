@@ -12,10 +12,11 @@ import pytest
 from shardlift.config.settings import Settings
 from shardlift.engine.readiness import is_old_security
 from shardlift.errors import DriverError
-from shardlift.model import Access, HostSeen, Readiness, Severity, SshLogin, TaskKind
-from shardlift.model.cluster import HERE
+from shardlift.model import Access, HostReport, HostSeen, Readiness, Severity, SshLogin, TaskKind
+from shardlift.model.cluster import COMPOSE, HERE
 from shardlift.model.readiness import DataMount
 from shardlift.planning.rules.lists import check_plan
+from shardlift.planning.rules.readiness import clients_supported
 from shardlift.server.backends import open_home_service
 from shardlift.store.encryption import Encryption
 from shardlift.store.hooks import seal_access
@@ -108,8 +109,21 @@ async def test_a_cluster_of_another_machine_is_never_touched(
         (("--compose", "/srv/shop", "--ssh", "ops@-oProxyCommand=x"), "not a valid name or address"),
         (("--compose", "/srv/shop\n"), "control characters"),
         (("--compose", "/srv/shop", "--fingerprint", "0" * 64), "not needed with --compose"),
+        (("http://localhost:9200", "--compose-env", "PATH"), "requires --compose"),
+        (("--compose", "/srv/shop", "--compose-env", "NEVER_EXPORTED"), "is not set"),
+        (("--compose", "/srv/shop", "--compose-env", "KEY=hidden-horse"), "takes no value"),
+        (("--compose", "/srv/shop", "--compose-env", "PATH"), "controls the Docker client"),
     ],
 )
 def test_wrong_options_get_one_error(shardlift: Command, words: tuple[str, ...], error: str) -> None:
     code, _, printed = shardlift("cluster", "adopt", "shop", *words)
     assert (code, error in printed, "remedy:" in printed) == (2, True, True), printed
+    assert "hidden-horse" not in printed
+
+
+def test_a_remedy_names_the_file_that_sets_a_variable() -> None:
+    key = "compatibility.override_main_response_version"
+    ready = Readiness(hosts=(HostSeen(NAMES[0], {key: "true"}, 21, own_java=False),))
+    given = rule_input(readiness=ready, hosts={NAMES[0]: HostReport(setting_files={key: "/srv/shop/search.env"})})
+    (finding,) = clients_supported(replace(given, cluster=replace(given.cluster, driver=COMPOSE)))
+    assert "remove it from /srv/shop/search.env, recreate" in finding.remedy

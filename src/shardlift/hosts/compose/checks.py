@@ -9,13 +9,15 @@ from collections.abc import AsyncIterator, Iterator, Sequence
 from shardlift.hosts.compose.container import Container, is_below
 from shardlift.hosts.compose.container_files import check_node_files
 from shardlift.hosts.compose.discovery import list_label_files, probe_node
+from shardlift.hosts.compose.drift import check_drift
 from shardlift.hosts.compose.file_edit import File
 from shardlift.hosts.compose.findings import block, warn
 from shardlift.hosts.compose.image_edits import split_image
 from shardlift.hosts.compose.project import Sources, find_file
 from shardlift.hosts.compose.services import Services
+from shardlift.hosts.compose.sidecars import check_sidecars
 from shardlift.hosts.compose.state import Upgrade
-from shardlift.model import Finding
+from shardlift.model import Finding, Version
 from shardlift.model.access import ComposeNode
 from shardlift.model.containers import advise_mount
 from shardlift.text.readable import some
@@ -58,10 +60,26 @@ async def check_node(services: Services, sources: Sources, node: ComposeNode, ve
     elif running and await probe_node(docker, container) != node:
         evidence = f"the data was in {some(node.data_paths)}, and the port was {node.port}"
         yield block(service, "the node's paths, port or user have changed since adoption", evidence, _ADOPT_AGAIN)
-    elif drift := await check_drift(services, node, container, version):
+    elif drift := await check_node_drift(services, sources, node, container, version):
         yield drift
     if lost := await check_node_files(services, sources, node, container):
         yield lost
+    async for finding in check_sidecars(services, sources, container):
+        yield finding
+
+
+async def check_dashboards(
+    services: Services, sources: Sources, service: str, target: Version | None
+) -> AsyncIterator[Finding]:
+    """Yield why a Kibana or Dashboards container must not be recreated. `target`: None if it has been checked."""
+    if (container := await services.find(service)) is None:
+        return
+    if not container.is_active:
+        return
+    if drift := await check_drift(services, sources, container):
+        yield drift
+    async for finding in check_sidecars(services, sources, container):
+        yield finding
 
 
 def _check_mounts(node: ComposeNode, container: Container) -> Iterator[Finding]:
@@ -85,8 +103,10 @@ def _check_mounts(node: ComposeNode, container: Container) -> Iterator[Finding]:
             )
 
 
-async def check_drift(services: Services, node: ComposeNode, container: Container, version: str) -> Finding | None:
-    """Return a finding if `up -d` would recreate the container. `config --hash` is unreliable, so ask for a dry run."""
+async def check_node_drift(
+    services: Services, sources: Sources, node: ComposeNode, container: Container, version: str
+) -> Finding | None:
+    """Like `check_drift`. If the node's tag has moved, `up -d` would upgrade the node, so the remedy differs."""
     docker, service = services.docker, container.service
     if await docker.find_image(container.image) not in {container.image_id, None}:
         pulled = await services.images.read_version(container.image, node.home) or "an unknown version"
@@ -96,16 +116,7 @@ async def check_drift(services: Services, node: ComposeNode, container: Containe
             f"the container runs {version}, and {container.image} now contains {pulled}",
             advise("set its image to {}:{}, and run `docker compose up -d`", split_image(container.image)[0], version),
         )
-    dry_run = docker.compose("--dry-run", "up", "--no-start", "--no-deps", "--no-build", "--pull", "never", service)
-    output = await docker.run("sh", "-c", '"$@" 2>&1 || "$@"', "sh", *dry_run, action=f"check the files of {service}")
-    if not re.search(rb"\bRecreate\b", output):
-        return None
-    return block(
-        service,
-        "the Compose files differ from the running container",
-        "`docker compose up -d` would recreate it",
-        advise("undo the edit, or apply it with `docker compose up -d`. Move variables from your shell into .env"),
-    )
+    return await check_drift(services, sources, container)
 
 
 async def check_writable(services: Services, sources: Sources, upgrade: Upgrade) -> AsyncIterator[Finding]:
@@ -141,8 +152,11 @@ async def check_surroundings(services: Services, sources: Sources, upgrade: Upgr
         remedy = "notify its users. It also stays down while a canary of a new major version is waiting for approval"
         yield warn("", reason, some(sorted(upgrade.dashboards)), remedy)
     if upgrade.final.obstacle:
-        remedy = "upgrade the other services yourself, and then restore the variable in the edited lines"
-        yield warn("", "the upgraded services will keep exact tags", upgrade.final.obstacle, remedy)
+        yield warn("", "the upgraded services will keep exact tags", upgrade.final.obstacle, upgrade.final.remedy)
+    if upgrade.final.affected:
+        reason = "your next `up -d` will recreate other services that use the version variable"
+        remedy = "run it when convenient. Setup jobs get the new version; other services keep their images"
+        yield warn("", reason, some(upgrade.final.affected), remedy)
 
 
 def _list_clients(sources: Sources, upgraded: Sequence[str], nodes: Sequence[str]) -> list[str]:

@@ -62,7 +62,7 @@ class ComposeSandbox(Sandbox):
         own = files.get(name) or await services.read_file(container, f"{node.config}/{name}") or b""
         files[name] = select_query_settings(own, name)
         changed = {**container.environment, **(plan.settings.environment if plan else {})}
-        environment: dict[str, str | None] = dict.fromkeys((*list_settings(container.environment), *_SECRETS))
+        environment: dict[str, str | None] = dict.fromkeys((*list_settings(changed), *_SECRETS))
         environment |= {key: value for key, value in list_settings(changed).items() if decides_answers(key)}
         contents = await services.images.read_contents(image, node.home)
         environment |= dict(_SWITCHES[one] for one in (*contents.plugins, *contents.modules) if one in _SWITCHES)
@@ -81,7 +81,9 @@ class ComposeSandbox(Sandbox):
             await self._copy.create(container, idle_s=deadline_s, free_mib=free_mib)
         await self._copy.fill(metadata=False)
         await self._copy.call("remove-keystore")
-        return await self._copy.start(container, Launch(image, _PORT, heap_mib, _START_TIMEOUT_S, environment, files))
+        model = await services.project.preview(apply=plan.edits if plan else ())
+        launch = Launch(model, image, _PORT, heap_mib, _START_TIMEOUT_S, environment, files)
+        return await self._copy.start(container, launch)
 
     async def ask(self, requests: Sequence[Request], *, each_s: int) -> list[Reply]:
         async def relay(sent: bytes, timeout_s: float) -> bytes:

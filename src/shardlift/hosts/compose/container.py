@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from pathlib import PurePosixPath
@@ -12,7 +12,7 @@ from typing import Any
 LABEL = "com.docker.compose."
 HOLD_MESSAGE = "Shardlift is keeping this node stopped"
 _SECRET_NAME = re.compile(r"pass|secret|token|key", re.IGNORECASE)
-_SECRET_LENGTH_MIN = 6  # masking shorter values would garble ordinary words
+SECRET_LENGTH_MIN = 6  # masking shorter values would garble ordinary words
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,7 +26,11 @@ class Mount:
 
 @dataclass(frozen=True, slots=True)
 class Container:
-    """`status` is Docker's state, such as `running` or `restarting`. `command` includes the entrypoint."""
+    """`status` is Docker's state, such as `running` or `restarting`. `command` includes the entrypoint.
+
+    `namespaces_from`, `volumes_from`: the IDs or names of the containers whose network, processes, IPC or volumes it
+    uses.
+    """
 
     id: str
     name: str
@@ -45,6 +49,9 @@ class Container:
     environment: Mapping[str, str] = field(repr=False)
     finished_at_s: float = 0
     oom_killed: bool = False
+    created_at_s: float = 0
+    namespaces_from: tuple[str, ...] = ()
+    volumes_from: tuple[str, ...] = ()
 
     @classmethod
     def parse(cls, found: Mapping[str, Any]) -> Container:
@@ -54,6 +61,7 @@ class Container:
             for one in found["Mounts"]
         ]
         mounts += [Mount("tmpfs", "", target.rstrip("/")) for target in host.get("Tmpfs") or ()]
+        modes = (host.get(key) or "" for key in ("NetworkMode", "PidMode", "IpcMode"))
         return cls(
             id=found["Id"],
             name=found["Name"].removeprefix("/"),
@@ -72,6 +80,9 @@ class Container:
             environment={name: value for name, _, value in (one.partition("=") for one in config["Env"] or ())},
             finished_at_s=datetime.fromisoformat(state["FinishedAt"]).timestamp(),
             oom_killed=state["OOMKilled"],
+            created_at_s=datetime.fromisoformat(found["Created"]).timestamp(),
+            namespaces_from=tuple(mode.partition(":")[2] for mode in modes if mode.startswith("container:")),
+            volumes_from=tuple(source.partition(":")[0] for source in host.get("VolumesFrom") or ()),
         )
 
     @property
@@ -93,6 +104,16 @@ class Container:
         """Whether its command adds plugins or keystore entries to each new container."""
         return re.search(r"-plugin\s+install|-keystore\s+add", self.command) is not None
 
+    def has_name(self, reference: str) -> bool:
+        return reference in {self.id, self.id[:12], self.name}
+
+    def is_attached_to(self, parent: Container) -> bool:
+        """Whether it uses exactly this container, and not an earlier one with the same name."""
+        references = (*self.namespaces_from, *self.volumes_from)
+        return parent.id in references or (
+            any(map(parent.has_name, references)) and self.created_at_s >= parent.created_at_s
+        )
+
     def get_label(self, name: str) -> str:
         return self.labels.get(LABEL + name, "")
 
@@ -104,9 +125,19 @@ class Container:
     def mask_secrets(self, text: str) -> str:
         """Hide the passwords in its environment. Entrypoint scripts can print them."""
         for name, value in self.environment.items():
-            if _SECRET_NAME.search(name) and len(value) >= _SECRET_LENGTH_MIN and not value.startswith("/"):
+            if _SECRET_NAME.search(name) and len(value) >= SECRET_LENGTH_MIN and not value.startswith("/"):
                 text = text.replace(value, "***")
         return text
+
+
+def list_sidecars(containers: Sequence[Container], service: str) -> list[Container]:
+    """Return the active containers that are attached to the service, followed by those that are attached to them."""
+    parents, sidecars = [one for one in containers if one.service == service], list[Container]()
+    while parents:
+        candidates = (one for one in containers if one.is_active and one not in sidecars)
+        parents = [one for one in candidates if any(map(one.is_attached_to, parents))]
+        sidecars += parents
+    return sidecars
 
 
 def is_below(path: str, directory: str) -> bool:

@@ -6,9 +6,10 @@ import asyncio
 import json
 import posixpath
 import ssl
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from http import HTTPStatus
+from typing import Any
 
 import aiohttp
 
@@ -44,6 +45,12 @@ def list_dashboards(sources: Sources, engine: EngineKind) -> list[str]:
     return found
 
 
+def is_known_dashboards(service: str, definition: Mapping[str, Any]) -> bool:
+    """Whether more than the name `dashboards` identifies it. Grafana can have that name too."""
+    names = f"{service} {definition.get('image')} {posixpath.basename(definition.get('build', {}).get('context', ''))}"
+    return "kibana" in names or "opensearch" in names or "OPENSEARCH_HOSTS" in definition.get("environment", {})
+
+
 async def stop_dashboards(services: Services, names: Sequence[str]) -> None:
     """Stop those that are running, and record them, so that they are started again."""
     running = [one.service for one in await services.docker.list_services() if one.service in names and one.is_active]
@@ -56,10 +63,24 @@ async def stop_dashboards(services: Services, names: Sequence[str]) -> None:
 async def start_dashboards(services: Services, timeout_s: float) -> None:
     """Start the recorded services. The first one migrates the saved objects, so each waits for the one before."""
     for service in sorted((await services.state.read()).stopped):
-        await services.docker.recreate(service, start=True, stop_timeout_s=_STOP_TIMEOUT_S)
+        await resume_dashboards(services, service)
         await _wait_until_ready(services, service, timeout_s)
         async with services.state.update() as state:
             state.stopped.discard(service)
+
+
+async def resume_dashboards(services: Services, service: str) -> None:
+    """Start a recorded service without waiting for it. It keeps its container if it keeps its version."""
+    state, container = await services.state.read(), await services.find(service)
+    if container is None or container.status == "created":
+        await services.replace(service, force=False)
+        return
+    plan = state.find_plan(service)
+    is_sidecar = bool(container.namespaces_from or container.volumes_from)
+    if plan is None or state.is_switched(service) or container.image_id != plan.old_image_id or is_sidecar:
+        await services.replace(service, force=is_sidecar and not container.is_active)
+    else:
+        await services.docker.run("docker", "start", container.id, action=f"start {service}")
 
 
 async def _wait_until_ready(services: Services, service: str, timeout_s: float) -> None:
@@ -86,8 +107,10 @@ async def _is_ready(services: Services, container: Container) -> bool:
     environment, timeout = container.environment, aiohttp.ClientTimeout(_REQUEST_TIMEOUT_S)
     base = environment.get("SERVER_BASEPATH", "") if environment.get("SERVER_REWRITEBASEPATH") == "true" else ""
     connector = RelayConnector(lambda _host, port: services.docker.connect(container.service, port), tls)
+    node_ports = {node.port for node in services.docker.project.nodes.values()}  # it can share a node's network
+    ports = [port for port in await services.docker.list_ports(container) if port not in node_ports]
     async with aiohttp.ClientSession(connector=connector, timeout=timeout) as session:
-        for port in await services.docker.list_ports(container):
+        for port in ports:
             for scheme in ("http", "https"):
                 with suppress(aiohttp.ClientError, OSError):
                     url = f"{scheme}://localhost:{port}{base}/api/status"

@@ -7,11 +7,14 @@ import json
 import re
 import socket
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from errno import ECONNREFUSED, EHOSTUNREACH
 from typing import Any
 
 from shardlift.errors import DriverError
-from shardlift.hosts.compose.container import LABEL, Container
+from shardlift.hosts.compose.container import LABEL, SECRET_LENGTH_MIN, Container
+from shardlift.hosts.compose.invocation import Invocation, build_invocation, build_model_invocation
+from shardlift.hosts.compose.variables import advise_variables
 from shardlift.hosts.configuration.change import shown
 from shardlift.hosts.protocol import Completed, HostUnreachableError
 from shardlift.hosts.ssh.commands import SshHost
@@ -26,17 +29,10 @@ _DAEMON_DOWN = re.compile(
     r"(?i)(cannot|failed to) connect to the docker|error during connect|docker\.sock.{0,200}(EOF|reset)"
 )
 _WARNING = re.compile(r"level=warning|^WARN")  # about unset variables, whose names can be fragments of a password
-# A variable of Shardlift's own environment would override the project's .env file.
-_COMPOSE = r"""cd -- "$1" && shift || exit
-for name in $(env | sed -n 's/^\([A-Za-z_][A-Za-z0-9_]*\)=.*/\1/p'); do
-    case $name in PATH | HOME | PWD | USER | XDG_RUNTIME_DIR | SSH_AUTH_SOCK | DOCKER_*) ;; *) unset "$name" ;; esac
-done
-exec env "$@"
-"""
-# Compose would die of SIGPIPE in the middle of a change if Shardlift were killed. The next change waits for the lock.
-_DETACHED = """exec 9<"$1" && shift && flock 9 || exit
-output=$("$@" 2>&1 9<&-) || { printf '%s\\n' "$output" >&2 && exit 1; }
-"""
+_REQUIRED_VARIABLE = re.compile(r"required variable \"?(\w{1,200})\"? is missing a value")
+# Without an underscore, the name could be the rest of a password that contains `$`.
+_UNSET_VARIABLE = re.compile(r'"([A-Z0-9]{1,50}_[A-Z0-9_]{1,200})\\?" variable is not set')
+_CHANGES_CONTAINER = re.compile(r"\b(Recreate|Stopping|Removing)\b")
 _LIST = 'ids=$(docker ps --all --quiet "$@") && { test -z "$ids" && echo [] || docker inspect $ids; }'
 _EXEC = 'id=$(docker ps --quiet --latest "$@") && exec docker exec -i "$id" bash -c "$RELAY" relay "$PORT"'
 _READY = b"shardlift-relay\n"
@@ -86,28 +82,41 @@ class Docker:
             raise build_error(f"{self.host.name}: cannot {action}", result)
         return result.stdout
 
-    def compose(self, *arguments: str, variables: Mapping[str, str] | None = None) -> tuple[str, ...]:
-        """Return a Compose command that reads the same files as the user's own."""
-        project = self.project
-        files = [word for file in project.files for word in ("--file", file)]
-        files += [word for file in project.env_files for word in ("--env-file", file)]
-        options = ("--ansi", "never", "--project-name", project.name, "--project-directory", project.directory)
-        overrides = (f"{name}={value}" for name, value in (variables or {}).items())
-        return ("sh", "-c", _COMPOSE, "compose", project.directory, *overrides, "docker", "compose", *options, *files,
-                *arguments)  # fmt: skip
+    async def run_compose(self, invocation: Invocation, *, action: str, timeout_s: float = _TIMEOUT_S) -> Completed:
+        """Run a Compose command that must succeed. Its error never contains the value of a stored variable."""
+        result = await self.call(invocation.argv, stdin=invocation.stdin, timeout_s=timeout_s)
+        if not result.code:
+            return result
+        problem = f"{self.host.name}: cannot {action}"
+        if missing := sorted(set(_REQUIRED_VARIABLE.findall(result.stderr))):
+            raise DriverError(
+                f"{problem}: a required variable is not set: {', '.join(missing)}",
+                remedy=advise_variables(missing, self.project),
+            )
+        for value in self.project.variables.values():
+            if len(value) >= SECRET_LENGTH_MIN:
+                result = replace(result, stderr=result.stderr.replace(value, "***"))
+        if missing := sorted(set(_UNSET_VARIABLE.findall(result.stderr))):
+            raise build_error(problem, result, f"fix the cause. {advise_variables(missing, self.project)}")
+        raise build_error(problem, result)
 
-    async def recreate(self, *services: str, start: bool, stop_timeout_s: int = 0) -> None:
-        """Bring the containers of these services in line with the files. Anonymous volumes are kept."""
-        how = ("--detach" if start else "--no-start", "--no-deps", "--no-build", "--pull", "missing")
-        up = self.compose("up", *how, "--timeout", str(stop_timeout_s), *services)
-        detached = ("sh", "-c", _DETACHED, "detached", self.project.directory, *up)
-        await self.run(*detached, action=f"recreate {', '.join(services)}", timeout_s=LONG_TIMEOUT_S)
+    async def recreate(self, service: str, *options: str, start: bool) -> None:
+        """Bring the service's container in line with the files. Anonymous volumes are kept. `options`: of `up`."""
+        up = ("up", "--detach" if start else "--no-start", "--no-deps", "--no-build", "--pull", "missing", *options)
+        invocation = build_invocation(self.project, (*up, service), detached=True)
+        await self.run_compose(invocation, action=f"recreate {service}", timeout_s=LONG_TIMEOUT_S)
+
+    async def would_recreate(self, *services: str) -> bool:
+        """Whether `up -d` would replace or remove a container of these services. `config --hash` is unreliable."""
+        dry_run = ("--dry-run", "up", "--no-start", "--no-deps", "--no-build", "--pull", "never", *services)
+        action = f"check the files of {', '.join(services)}"
+        result = await self.run_compose(build_invocation(self.project, dry_run), action=action)
+        return _CHANGES_CONTAINER.search(result.stdout.decode(errors="replace") + result.stderr) is not None
 
     async def run_model(self, name: str, model: Mapping[str, Any], *arguments: str, action: str) -> None:
-        """Run a Compose command on a resolved model. It can contain passwords, so it goes through standard input."""
-        options = ("--ansi", "never", "--project-name", name, "--project-directory", self.project.directory)
-        argv = ("docker", "compose", *options, "--env-file", "/dev/null", "--file", "-", *arguments)
-        await self.run(*argv, action=action, stdin=json.dumps(model).encode(), timeout_s=LONG_TIMEOUT_S)
+        """Run a Compose command on a resolved model, as the project `name`."""
+        invocation = build_model_invocation(self.project, name, model, arguments)
+        await self.run_compose(invocation, action=action, timeout_s=LONG_TIMEOUT_S)
 
     async def list_containers(self, *filters: str) -> tuple[Container, ...]:
         """Return all containers that match Docker's filters, newest first."""

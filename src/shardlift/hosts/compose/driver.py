@@ -6,14 +6,16 @@ from collections.abc import Collection, Mapping
 from contextlib import suppress
 
 from shardlift.errors import DriverError
-from shardlift.hosts.compose import checks, dashboards
+from shardlift.hosts.compose import dashboards, verification
 from shardlift.hosts.compose.comparison import ComposeSandbox
 from shardlift.hosts.compose.file_edit import FileEdit
 from shardlift.hosts.compose.inspection import ComposeInspection
 from shardlift.hosts.compose.last_start import explain_container_exit
+from shardlift.hosts.compose.pending_edits import PendingEditError
 from shardlift.hosts.compose.sandbox import NodeCopy
 from shardlift.hosts.compose.services import Services
 from shardlift.hosts.compose.settings_edits import SettingsChange, remove_bootstrap_variables
+from shardlift.hosts.compose.sidecars import finish_sidecars, reattach_sidecars
 from shardlift.hosts.compose.state import ServicePlan, Upgrade
 from shardlift.hosts.compose.switching import finalize_files, switch_back, switch_forward
 from shardlift.hosts.configuration.moved_settings import without_bootstrap
@@ -22,7 +24,6 @@ from shardlift.hosts.ssh.scripts import forget_script, run_script
 from shardlift.images.catalogue import Catalogue
 from shardlift.model import Image, Node, PluginSeen, Severity, Version
 from shardlift.system.program import Ended
-from shardlift.text.remedy import advise
 
 _REVERT_STOP_S = 60.0
 
@@ -71,14 +72,12 @@ class ComposeDriver(ComposeInspection, Revertible):
             if not self._has_planned:
                 await self._record_plan(image, key)
                 self._has_planned = True
-        sources, version = await services.project.load(), str(self._get_release(node).version)
-        async for finding in checks.check_node(services, sources, place, version):
-            if finding.severity is Severity.BLOCK and not (await services.state.read()).is_switched(place.service):
-                raise DriverError(
-                    f"{node.name}: {finding.reason} ({finding.evidence})",
-                    remedy=advise("{}; then try again", finding.remedy),
-                )
-        if (plan := (await services.state.read()).find_plan(place.service)) is not None:
+        state = await services.state.read()
+        if not state.is_switched(place.service):
+            await verification.verify_node(services, place, str(self._get_release(node).version))
+        if state.upgrade is not None and state.upgrade.key == key and not state.upgrade.switched:
+            await verification.verify_dashboards(services, state.upgrade.dashboards, image.version)
+        if (plan := state.find_plan(place.service)) is not None:
             await services.project.rewrite(apply=plan.edits, dry_run=True)
 
     async def _record_plan(self, image: Image, key: str) -> None:
@@ -113,7 +112,10 @@ class ComposeDriver(ComposeInspection, Revertible):
         state = await self._services.state.read()
         if state.stopped and not state.incomplete and not (state.upgrade and state.upgrade.switched):
             with suppress(DriverError):  # after a failure, no later sub-step would start them
-                await self._services.docker.recreate(*state.stopped, start=True)
+                for service in sorted(state.stopped):
+                    await dashboards.resume_dashboards(self._services, service)
+        with suppress(DriverError):  # a sidecar must not cause a revert; `finish_installation` reports its failure
+            await reattach_sidecars(self._services)
         return ProcessSeen(container.pid, container.started_at_s)
 
     async def backup(self, node: Node, *, key: str) -> Backup:
@@ -205,17 +207,30 @@ class ComposeDriver(ComposeInspection, Revertible):
 
     async def finish_installation(self, *, key: str, timeout_s: float) -> None:
         services = self._services
-        upgrade = (await services.state.read()).upgrade
-        switched = upgrade.switched & upgrade.nodes.keys() if upgrade else set()
-        if upgrade is not None and upgrade.key == key and switched == upgrade.nodes.keys():
-            await self._stage(upgrade)
-            await dashboards.stop_dashboards(services, sorted(upgrade.dashboards.keys() - upgrade.switched))
-            for service in upgrade.dashboards:
-                await switch_forward(services, service)
-            await finalize_files(services)
-        elif switched:
-            return
-        await dashboards.start_dashboards(services, timeout_s)
+        async with services.planning:
+            await reattach_sidecars(services)
+            state = await services.state.read()
+            upgrade = state.upgrade
+            switched = upgrade.switched & upgrade.nodes.keys() if upgrade else set()
+            is_upgraded = upgrade is not None and upgrade.key == key and switched == upgrade.nodes.keys()
+            if upgrade is not None and is_upgraded:
+                await self._switch_dashboards(upgrade)
+                await finalize_files(services)
+            if is_upgraded or not switched:
+                await dashboards.start_dashboards(services, timeout_s)
+            await finish_sidecars(services)
+            if upgrade is not None and (is_upgraded or state.returned):
+                await verification.verify_result(services, upgrade.plans)
+
+    async def _switch_dashboards(self, upgrade: Upgrade) -> None:
+        services, waiting = self._services, sorted(upgrade.dashboards.keys() - upgrade.switched)
+        await self._stage(upgrade)
+        await verification.verify_dashboards(services, waiting)
+        for service in waiting:
+            await services.pending_edits.require_none(service)
+        await dashboards.stop_dashboards(services, waiting)
+        for service in upgrade.dashboards:
+            await switch_forward(services, service)
 
     async def revert(self, node: Node, *, key: str) -> str:
         """Restore the old image, unless the new version has already written the node's metadata."""
@@ -240,6 +255,7 @@ class ComposeDriver(ComposeInspection, Revertible):
         await services.images.require_old(plan.old_image, plan.old_image_id)
         await services.project.rewrite(apply=plan.edits, dry_run=True)
         await self._plan_bootstrap_removal(node)
+        await verification.verify_node_recovery(services, service)
 
     async def take_back(self, node: Node, image: Image, *, key: str, upgrade: str) -> Restored:
         del image
@@ -266,10 +282,11 @@ class ComposeDriver(ComposeInspection, Revertible):
                 container = await services.find(place.service)
                 if container is not None and container.find_mount(place.config):
                     await services.make_helper(place, container).call("tidy", key)
-            if state.stopped and not state.incomplete:
-                await services.docker.recreate(*state.stopped, start=True)
+            if not state.incomplete:
+                await self._resume_other_services(state.stopped)
             async with services.state.update() as state:
-                state.stopped = state.stopped if state.incomplete else set()
+                if not state.incomplete:
+                    state.stopped, state.sidecars, state.definitions = set(), {}, {}
                 if state.upgrade is not None and state.upgrade.key == key and not state.kept:
                     state.upgrade = None
                 for container in await services.docker.list_services():
@@ -277,6 +294,14 @@ class ComposeDriver(ComposeInspection, Revertible):
                         state.data_sources.pop(container.service, None)
         if state.upgrade is None:
             await services.images.remove_staged()
+
+    async def _resume_other_services(self, stopped: Collection[str]) -> None:
+        """Start what an aborted task has stopped or cut off. A service with a pending edit is left to the user."""
+        for service in sorted(stopped):
+            with suppress(PendingEditError):
+                await dashboards.resume_dashboards(self._services, service)
+        with suppress(PendingEditError):
+            await reattach_sidecars(self._services)
 
     async def _require_upgrade(self, key: str) -> Upgrade:
         upgrade = (await self._services.state.read()).upgrade
@@ -291,7 +316,8 @@ class ComposeDriver(ComposeInspection, Revertible):
         services, place = self._services, self._get_place(node)
         container, name = await services.require(place.service), f"{self._get_release(node).engine}.yml"
         own = await services.read_file(container, f"{place.config}/{name}") or b""
-        change = remove_bootstrap_variables(await services.project.load(), place.service)
+        sources = await services.project.load()
+        change = await remove_bootstrap_variables(services.project, sources, place.service, self._get_release(node))
         return change.with_file(container, place.config, name, own, without_bootstrap(own, name))
 
     async def _remove_bootstrap(self, node: Node) -> tuple[FileEdit, ...]:

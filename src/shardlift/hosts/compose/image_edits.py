@@ -8,16 +8,14 @@ from __future__ import annotations
 
 import copy
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
-
-from ruamel.yaml.nodes import ScalarNode
 
 from shardlift.errors import DriverError
 from shardlift.hosts.compose.compose_file import ComposeFile, Path
 from shardlift.hosts.compose.file_edit import File, FileEdit
-from shardlift.hosts.compose.project import Model, Project, Sources, find_file
+from shardlift.hosts.compose.project import Sources, find_file
 from shardlift.text.readable import some
 from shardlift.text.remedy import advise
 
@@ -27,7 +25,6 @@ _VENDOR = re.compile(
     r"|(.*/)?(elasticsearch/elasticsearch(-oss|-wolfi)?|kibana/kibana(-oss|-wolfi)?|elastic/(elasticsearch|kibana)"
     r"|opensearchproject/opensearch(-dashboards)?)"
 )
-_VARIABLE = re.compile(r"\$\{?([A-Za-z_]\w{0,200})")
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,6 +34,11 @@ class Value:
     path: Path
     old: str
     new: str
+
+    @property
+    def key(self) -> str:
+        """Its key in a flattened definition."""
+        return ".".join(self.path)
 
     def substitute(self, source: str) -> str | None:
         """Return the text with the new value, or only the new tag. None if it contains neither of the old ones."""
@@ -50,7 +52,7 @@ class Value:
 
 @dataclass(frozen=True, slots=True)
 class ImageChange:
-    """`values`: the image, or build arguments. `pins`: the edits that set them for this service alone."""
+    """`values`: the image, build arguments, and copies of the version. `pins`: set them for this service alone."""
 
     values: tuple[Value, ...]
     pins: tuple[FileEdit, ...]
@@ -74,10 +76,12 @@ class ImageChange:
 
 @dataclass(frozen=True, slots=True)
 class FinalEdits:
-    """What replaces the pins. `obstacle`: why they stay instead."""
+    """What replaces the pins. `obstacle`: why they stay instead. `affected`: other services that the edits change."""
 
     edits: tuple[FileEdit, ...] = ()
     obstacle: str = ""
+    remedy: str = ""
+    affected: tuple[str, ...] = ()
 
 
 def split_image(image: str) -> tuple[str, str]:
@@ -138,52 +142,3 @@ def _pin(sources: Sources, service: str, value: Value) -> FileEdit:
     text = file.set_value(("services", service, *value.path), value.new)
     require_unshared(sources, file, service, text)
     return FileEdit(File(file.name), file.text, text)
-
-
-async def plan_final_edits(project: Project, sources: Sources, changes: Mapping[str, ImageChange]) -> FinalEdits:
-    """Return the edits that set the version at its source, unless they would change anything else."""
-    edits: dict[FileEdit, None] = {}
-    variables: dict[str, str] = {}
-    affected: set[str] = set()
-    for service, change in changes.items():
-        for value in change.values:
-            file = find_file(sources.files, service, *value.path)
-            node = file.find("services", service, *value.path)
-            source = file.get_source(node) if isinstance(node, ScalarNode) else ""
-            if found := next(_edit_variables(sources, source, value), None):
-                name, variables[name], edit = found
-                edits[edit] = None
-            elif node is not None and (new := value.substitute(source)):
-                edits[FileEdit(File(file.name), file.text, file.replace_source(node, new))] = None
-                affected |= file.list_changed_services(file.replace_source(node, new)) - changes.keys()
-            else:
-                return FinalEdits(obstacle=f"the version of {service} is not set in the project's own files")
-    if variables:
-        affected |= _list_side_effects(sources, await project.resolve(variables), changes, variables)
-    if affected:
-        what = some(sorted(variables)) or "the shared image"
-        return FinalEdits(obstacle=f"changing {what} would also recreate {some(sorted(affected))}")
-    return FinalEdits(tuple(edits))
-
-
-def _edit_variables(sources: Sources, source: str, value: Value) -> Iterator[tuple[str, str, FileEdit]]:
-    """Yield the name, new value and edit of each variable in the source that holds the version."""
-    for name in _VARIABLE.findall(source):
-        pattern = re.compile(rf"""(?m)^\ufeff?[ \t]*(?:export[ \t]+)?{name}[ \t]*[=:][ \t]*["']?([^\s"'$#]+)""")
-        lines = [(path, text, line) for path, text in sources.env_files.items() for line in pattern.finditer(text)]
-        for path, text, line in lines[-1:]:
-            if new := value.substitute(line[1]):
-                yield name, new, FileEdit(File(path), text, text[: line.start(1)] + new + text[line.end(1) :])
-
-
-def _list_side_effects(
-    sources: Sources, after: Model, changes: Mapping[str, ImageChange], variables: Mapping[str, str]
-) -> set[str]:
-    """Return the services that the new variables change, other than in the planned way."""
-    found = set()
-    for name, before in sources.services.items():
-        planned = changes[name].apply_to(before) if name in changes else before
-        # With `env_file: .env`, the variable is also in the environment, which an override does not show.
-        if after["services"].get(name) not in (planned, before) or variables.keys() & before.get("environment", {}):
-            found.add(name)
-    return found

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
+from contextlib import suppress
 from dataclasses import replace
 
 from shardlift.errors import DriverError, NotFoundError
@@ -13,7 +14,8 @@ from shardlift.hosts.compose.findings import block, warn
 from shardlift.hosts.compose.project import Sources
 from shardlift.hosts.compose.rehearsal import ComposeRehearsal
 from shardlift.hosts.compose.services import Services
-from shardlift.hosts.compose.settings_edits import remove_bootstrap_variables
+from shardlift.hosts.compose.settings_edits import decode_setting, remove_bootstrap_variables
+from shardlift.hosts.compose.sidecars import check_foreign_sidecars
 from shardlift.hosts.compose.state import Upgrade
 from shardlift.hosts.compose.upgrade_plan import plan_upgrade
 from shardlift.hosts.configuration.translate import Release
@@ -86,9 +88,12 @@ class ComposeInspection(Hosts):
                 reports[node.name] = HostReport(unasked=error.explanation)
                 continue
             findings = tuple(checks.check_memory_mounts(place, container))
-            if drift := await checks.check_drift(self._services, place, container, report.installed.version):
-                reason = "a restart keeps the container, so it does not apply changes in the Compose files"
-                findings += (replace(drift, severity=Severity.WARN, reason=reason),)
+            findings += tuple([one async for one in check_foreign_sidecars(self._services, container)])
+            with suppress(DriverError):  # a restart needs no files, and the report has this error
+                sources, version = await self._services.project.load(), report.installed.version
+                if drift := await checks.check_node_drift(self._services, sources, place, container, version):
+                    reason = "a restart keeps the container, so it does not apply changes in the Compose files"
+                    findings += (replace(drift, severity=Severity.WARN, reason=reason),)
             obstacles = [(f"{one.reason}: {one.evidence}", one.remedy) for one in _list_blocking([report])]
             reports[node.name] = replace(report, findings=findings, cannot_empty=[*obstacles, report.cannot_empty][0])
         return reports
@@ -105,12 +110,15 @@ class ComposeInspection(Hosts):
                     reports[node.name] = await self._inspect_node(sources, node)
             if image is not None and (upgrade := await self._plan(image)) is not None:
                 shared += [one async for one in checks.check_writable(self._services, sources, upgrade)]
+                for service in upgrade.dashboards:
+                    found = checks.check_dashboards(self._services, sources, service, image.version)
+                    shared += [one async for one in found]
                 shared += await self._check_images(upgrade, image)
                 shared += [one async for one in checks.check_surroundings(self._services, sources, upgrade)]
         except HostUnreachableError:
             raise
         except DriverError as error:
-            shared.append(block("", "the Compose project cannot be changed", error.message, str(error.remedy)))
+            shared.append(block("", "the Compose project cannot be changed", error.message, error.remedy or ""))
         if reports:
             report, diffs = reports[first], _list_diffs(upgrade) if upgrade else ()
             reports[first] = replace(report, findings=(*report.findings, *shared), diffs=diffs)
@@ -122,16 +130,20 @@ class ComposeInspection(Hosts):
         return HostReport(installed, enabled=True, home=place.home, config=place.config, unit=place.service)
 
     async def _inspect_node(self, sources: Sources, node: Node) -> HostReport:
-        place, report = self._get_place(node), self._describe(node)
+        place, report, project = self._get_place(node), self._describe(node), self._services.project
         findings = [one async for one in checks.check_node(self._services, sources, place, report.installed.version)]
         container, obstacle = await self._services.find(place.service), None
         try:
             if place.service in sources.services:
-                remove_bootstrap_variables(sources, place.service)
+                await remove_bootstrap_variables(project, sources, place.service, self._get_release(node))
         except DriverError as error:
-            obstacle = f"the list of initial masters must be removed, but {error.message}", str(error.remedy)
+            obstacle = f"an emptied node must have no list of initial masters: {error.message}", str(error.remedy)
         published = container is not None and place.port in container.published_ports
-        return replace(report, findings=tuple(findings), publishes_port=published, cannot_empty=obstacle)
+        places = await project.locate_variables(sources, place.service)
+        files = {setting: file for variable, file in places.items() if (setting := decode_setting(variable))}
+        return replace(
+            report, findings=tuple(findings), publishes_port=published, cannot_empty=obstacle, setting_files=files
+        )
 
     async def _check_images(self, upgrade: Upgrade, target: Image) -> list[Finding]:
         """Compare the contents of the images that are already present. A tag or a build argument proves nothing."""

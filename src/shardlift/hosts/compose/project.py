@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import json
 import posixpath
+import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
@@ -13,10 +14,14 @@ from shardlift.errors import DriverError
 from shardlift.hosts.compose.compose_file import ComposeFile, list_includes
 from shardlift.hosts.compose.docker import Docker, build_error
 from shardlift.hosts.compose.file_edit import File, FileEdit
+from shardlift.hosts.compose.invocation import build_invocation, build_preview_invocation, name_mirror
+from shardlift.hosts.compose.variables import parse_env_file
 
 Model = Mapping[str, Any]
 """The output of `docker compose config`. It contains passwords, and must never be logged."""
 
+# Profiles that are not in use can lack their `env_file`, or be alternatives with the same `container_name`.
+_PROFILE_ERROR = re.compile(r"(?i)env file|failed to load|container name")
 _MISSING = 3
 _INCLUDES_MAX = 200
 # Root does not open a name in another user's directory, so it becomes that user.
@@ -59,8 +64,8 @@ class Sources:
 
 
 def find_file(files: Sequence[ComposeFile], service: str, *path: str) -> ComposeFile:
-    """Return the last file that sets this value of the service, or else the last one that has the service."""
-    for wanted in (path, ()):
+    """Return the last file that sets this value of the service, or else its block, or else the service."""
+    for wanted in (path, path[:-1], ()):
         for file in reversed(files):
             if file.find("services", service, *wanted) is not None:
                 return file
@@ -83,11 +88,69 @@ class Project:
         paths = project.env_files or (f"{project.directory}/.env",)
         return Sources(model, files, {path: text for path in paths if (text := await self.read(File(path)))})
 
-    async def resolve(self, variables: Mapping[str, str] | None = None) -> Model:
-        """Return the model. `variables` override those of the files."""
-        argv = self._docker.compose("--profile", "*", "config", "--format", "json", variables=variables)
-        model: Model = json.loads(await self._docker.run(*argv, action="resolve the Compose files"))
+    async def resolve(self) -> Model:
+        return await self.preview()
+
+    async def preview(self, *, undo: Sequence[FileEdit] = (), apply: Sequence[FileEdit] = ()) -> Model:
+        """Return the model that Compose will resolve after `rewrite`. Changes no file.
+
+        If the profiles cannot be resolved together, the model has only the services in use.
+        """
+        undo, apply = ([edit for edit in edits if not edit.file.volume] for edits in (undo, apply))
+        texts = {file.path: after for file, before, after in await self._plan_rewrite(undo, apply) if after != before}
+        try:
+            return await self._resolve(texts)
+        except DriverError as error:
+            if not _PROFILE_ERROR.search(error.message):
+                raise
+        used = {one.service for one in await self._docker.list_services()}
+        used |= {node.service for node in self._docker.project.nodes.values()}
+        defined = {name for file in await self.read_compose_files() for name in file.resolve("services") or ()}
+        return await self._resolve(texts, *sorted(used & defined))
+
+    async def _resolve(self, texts: Mapping[str, str], *services: str) -> Model:
+        project, mirror, arguments = self._docker.project, name_mirror(), ("config", "--format", "json", *services)
+        if texts:
+            texts = await self._redirect_includes(texts, mirror)
+            invocation = build_preview_invocation(project, mirror, texts, arguments)
+        else:
+            invocation = build_invocation(project, arguments)
+        action = "resolve the Compose files" + (" with the planned edits" if texts else "")
+        result = await self._docker.run_compose(invocation, action=action)
+        model: Model = json.loads(result.stdout.replace(mirror.encode(), b""))
         return model
+
+    async def _redirect_includes(self, texts: Mapping[str, str], mirror: str) -> Mapping[str, str]:
+        """Add the files that include another one by its absolute path, which would lead out of the mirror."""
+        redirected = dict(texts)
+        if texts.keys() - {*self._docker.project.files}:
+            for file in await self.read_compose_files():
+                for path in set(filter(posixpath.isabs, list_includes(file))):
+                    redirected[file.name] = redirected.get(file.name, file.text).replace(path, mirror + path)
+        return redirected
+
+    async def read_env_files(self, sources: Sources, service: str) -> dict[str, str]:
+        """Return the service's own `env_file` files by path, except those that are missing or unreadable."""
+        project, texts = self._docker.project, {}
+        for file in sources.files:
+            entries = file.resolve("services", service, "env_file") or []
+            directory = project.directory if file.name in project.files else posixpath.dirname(file.name)
+            for entry in [entries] if isinstance(entries, str) else entries:
+                path = posixpath.normpath(posixpath.join(directory, entry if isinstance(entry, str) else entry["path"]))
+                result = await self._docker.call(self._build_command(File(path), _READ))
+                if not result.code:
+                    texts[path] = result.stdout.decode(errors="replace")
+        return texts
+
+    async def locate_variables(self, sources: Sources, service: str) -> dict[str, str]:
+        """Return the file that sets each variable of the service, where that is known."""
+        env_files = await self.read_env_files(sources, service)
+        places = {name: path for path, text in env_files.items() for name in parse_env_file(text)}
+        for file in sources.files:
+            for name in sources.services.get(service, {}).get("environment", ()):
+                if file.find("services", service, "environment", name) is not None:
+                    places[name] = file.name
+        return places
 
     async def read_compose_files(self) -> tuple[ComposeFile, ...]:
         """Return the project's files, after those that they include."""
@@ -130,18 +193,23 @@ class Project:
 
         Nothing is written if one of the edits conflicts.
         """
+        changes = await self._plan_rewrite(undo, apply)
+        for change in () if dry_run else changes:
+            await self.write(*change)
+
+    async def _plan_rewrite(self, undo: Sequence[FileEdit], apply: Sequence[FileEdit]) -> list[tuple[File, str, str]]:
+        """Return each file with its current and its new text."""
         changes = []
         for file in dict.fromkeys(edit.file for edit in (*apply, *undo)):
             text = before = await self.read(file)
             if text is None or before is None:
                 raise DriverError(f"{file} is missing", remedy="restore the file, then try again")
-            for edit in undo:
+            for edit in reversed(undo):
                 text = edit.undo(text) if edit.file == file else text
             for edit in apply:
                 text = edit.apply(text) if edit.file == file else text
             changes.append((file, before, text))
-        for change in () if dry_run else changes:
-            await self.write(*change)
+        return changes
 
     def _build_command(self, file: File, script: str) -> tuple[str, ...]:
         if not file.volume:

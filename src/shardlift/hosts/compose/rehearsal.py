@@ -9,9 +9,11 @@ from dataclasses import dataclass, replace
 from shardlift.errors import DriverError
 from shardlift.hosts.agent.node import now_s
 from shardlift.hosts.compose.container import Container
+from shardlift.hosts.compose.definitions import get_environment
+from shardlift.hosts.compose.project import Model
 from shardlift.hosts.compose.sandbox import Launch, NodeCopy
 from shardlift.hosts.compose.services import Services
-from shardlift.hosts.compose.settings_edits import Variables, list_settings, parse_settings
+from shardlift.hosts.compose.settings_edits import list_settings, parse_settings
 from shardlift.hosts.compose.state import ServicePlan
 from shardlift.hosts.configuration.change import decoded, encoded
 from shardlift.hosts.protocol import HostUnreachableError
@@ -49,8 +51,9 @@ class ComposeRehearsal:
         """Implement `Rehearser`. `unit` is the current version here."""
         del package
         if version == unit:
-            return await self._start(self.container.image_id, {}, {}, metadata=metadata)
-        return await self._start(self.plan.staged, self.plan.settings.environment, files, metadata=metadata)
+            return await self._start_current(metadata=metadata)
+        model = await self.services.project.preview(apply=self.plan.edits)
+        return await self._start(self.plan.staged, model, files, metadata=metadata)
 
     async def rehearse_rollback(self, key: str) -> Rehearsal:
         """A failure counts only if the current version starts in the same sandbox."""
@@ -58,24 +61,32 @@ class ComposeRehearsal:
         for name, edit in settings.files.items():
             current = await self.services.read_file(self.container, f"{self.node.config}/{name}")
             files[name] = encoded(edit.undo(decoded(current or b"")))
-        result = await self._start(self.plan.old_image_id, settings.previous, files, metadata=True, key=key)
-        if result.starts is False and not (await self._start(self.container.image_id, {}, {}, metadata=True)).starts:
+        upgrade = (await self.services.state.read()).upgrade
+        final = upgrade.final.edits if upgrade is not None and upgrade.is_final else ()
+        model = await self.services.project.preview(undo=(*self.plan.edits, *final))
+        result = await self._start(self.plan.old_image_id, model, files, metadata=True, key=key)
+        if result.starts is False and not (await self._start_current(metadata=True)).starts:
             return Rehearsal(starts=None, cause=f"{result.cause}; the current version fails in the sandbox too")
         return result
 
+    async def _start_current(self, *, metadata: bool) -> Rehearsal:
+        return await self._start(self.container.image_id, await self.services.project.resolve(), {}, metadata=metadata)
+
     async def _start(
-        self, image: str, changes: Variables, files: Mapping[str, bytes], *, metadata: bool, key: str = ""
+        self, image: str, model: Model, files: Mapping[str, bytes], *, metadata: bool, key: str = ""
     ) -> Rehearsal:
         if self.container.is_held:
             return Rehearsal(starts=None, cause="an earlier task has left the service on hold")
         copy, name = NodeCopy(self.services, self.node), f"{self.engine}.yml"
         try:
             own = files.get(name) or await self.services.read_file(self.container, f"{self.node.config}/{name}")
-            settings = parse_settings(own or b"", name) | list_settings({**self.container.environment, **changes})
+            variables = {**self.container.environment, **dict.fromkeys(self.plan.settings.environment)}
+            variables |= get_environment(model, self.node.service)  # the container also has those of its image
+            settings = parse_settings(own or b"", name) | list_settings(variables)
             await copy.create(self.container, idle_s=_IDLE_S, free_mib=_FREE_MIB)
             filled = await copy.fill(metadata=metadata, key=key or "-", below=key and f"/shardlift-kept-{key}/tree")
-            environment, heap_mib = {**changes, **_isolate(settings)}, int(filled.text("heap_mib"))
-            launch = Launch(image, self.node.port, heap_mib, _START_TIMEOUT_S, environment, files)
+            environment, heap_mib = _isolate(settings), int(filled.text("heap_mib"))
+            launch = Launch(model, image, self.node.port, heap_mib, _START_TIMEOUT_S, environment, files)
             started_s = now_s()
             cause = await copy.start(self.container, replace(launch, logs_path=settings.get("path.logs", "")))
         except HostUnreachableError:

@@ -16,14 +16,17 @@ from shardlift.hosts.agent.node import Answer, require_success
 from shardlift.hosts.agent.systemd import archive_of
 from shardlift.hosts.compose.container import Container, is_below
 from shardlift.hosts.compose.helper import build_program
+from shardlift.hosts.compose.project import Model
 from shardlift.hosts.compose.services import Services
-from shardlift.hosts.compose.settings_edits import Variables
+from shardlift.hosts.compose.settings_edits import Variables, decode_setting
 from shardlift.model.access import ComposeNode
 from shardlift.system.deadlines import Deadline
 from shardlift.text.log_cause import Exit, explain_exit
 
 _LABEL = "shardlift.sandbox"
-_INHERITED = ("entrypoint", "command", "user", "group_add", "working_dir", "ulimits", "cap_add", "platform", "tmpfs")
+_INHERITED = (
+    "entrypoint", "command", "user", "group_add", "working_dir", "ulimits", "cap_add", "cap_drop", "platform", "tmpfs",
+)  # fmt: skip
 _SMALL_JVM = "-Xms{0}m -Xmx{0}m -XX:-AlwaysPreTouch -XX:TieredStopAtLevel=1 -XX:-HeapDumpOnOutOfMemoryError"
 _REMOVE = """ids=$(docker ps --all --quiet "$0") && { test -z "$ids" || docker rm --force --volumes $ids; } &&
 ids=$(docker volume ls --quiet "$0") && { test -z "$ids" || docker volume rm $ids; }"""
@@ -32,8 +35,13 @@ _OUT_OF_MEMORY = re.compile(r"java\.lang\.OutOfMemoryError")
 
 @dataclass(frozen=True, slots=True)
 class Launch:
-    """One start of the copy. `environment`: changes to the service's own. `files`: replaced configuration files."""
+    """One start of the copy.
 
+    `model`: the project, as Compose resolves it from the edited files. `environment`: the sandbox's own variables and
+    settings, with None for an unset one. `files`: replaced configuration files.
+    """
+
+    model: Model = field(repr=False)
     image: str
     port: int
     heap_mib: int
@@ -90,13 +98,16 @@ class NodeCopy:
         """Start the copy, and wait for its HTTP port. Return the cause if it exits. An earlier start is killed."""
         docker, name = self._docker, f"{self._name}-node"
         await docker.call(("docker", "rm", "--force", "--volumes", name))
-        model = self._build_model(await self._services.project.resolve(), container, launch, name)
+        model = self._build_model(launch.model, container, launch, name)
         await docker.run_model(self._name, model, "up", "--no-start", action="create the copy of the node")
         if launch.files:
             copy = ("docker", "cp", "-", f"{name}:{self._node.config}")
             # Docker gives the files to root, and OpenSearch's entrypoint may append to them.
             await docker.run(*copy, action="configure the copy of the node", stdin=archive_of(launch.files, 0o666))
-        await docker.run("docker", "start", name, action="start the copy of the node")
+        # Unlike `docker start`, Compose copies inline configs and secrets into the container.
+        await docker.run_model(
+            self._name, model, "up", "--detach", "--no-recreate", action="start the copy of the node"
+        )
         deadline = Deadline(launch.timeout_s)
         while not Answer(await self.call("listens", str(launch.port))).text("result"):
             (found,) = await docker.list_containers(f"name=^{name}$")
@@ -135,7 +146,12 @@ class NodeCopy:
                 source, target = _escape(mount.source), _escape(mount.target)
                 mounts.append({"type": mount.kind, "source": source, "target": target, "read_only": True})
         changes = {key: value and _escape(value) for key, value in launch.environment.items()}
-        environment = {key: one for key, one in (resolved.get("environment", {}) | changes).items() if one is not None}
+        # A setting can have two spellings, and the engine must get only one.
+        names = resolved.get("environment", ())
+        overridden = dict.fromkeys(variable for variable in names if decode_setting(variable) in changes)
+        environment = resolved.get("environment", {}) | overridden | changes
+        # Compose would fill a variable without a value from the shell or from `.env`.
+        environment = {variable: value for variable, value in environment.items() if value is not None}
         for variable in ("ES_JAVA_OPTS", "OPENSEARCH_JAVA_OPTS"):
             options = environment.get(variable) or _escape(container.environment.get(variable, ""))
             environment[variable] = f"{options} {_SMALL_JVM.format(launch.heap_mib)}".strip()

@@ -11,24 +11,29 @@ import io
 import tarfile
 
 from shardlift.errors import DriverError
-from shardlift.hosts.compose.container import Container
+from shardlift.hosts.compose.container import Container, list_sidecars
 from shardlift.hosts.compose.docker import Docker, build_error
 from shardlift.hosts.compose.file_edit import File
 from shardlift.hosts.compose.helper import PULL_REMEDY, Helper
 from shardlift.hosts.compose.images import Images
+from shardlift.hosts.compose.pending_edits import PendingEdits
 from shardlift.hosts.compose.project import Project, find_file
 from shardlift.hosts.compose.state import State, StateFile
 from shardlift.hosts.compose.stopping import stop_service
 from shardlift.hosts.protocol import Stopped
 from shardlift.model.access import ComposeNode
+from shardlift.system.deadlines import STOP_CHECK_VALID_S
+from shardlift.system.pausing import limit_pause
 from shardlift.text.log_secrets import mask_passwords
 from shardlift.text.remedy import advise
+
+_START_ACTIONS = frozenset({"configs", "secrets", "pre_start", "post_start"})
 
 
 class Services:
     """One project, for the life of a process. `editing` serializes changes of its files.
 
-    `planning` serializes the work that all nodes share.
+    `planning` serializes the work that all nodes share, and `attaching` the work on sidecars.
     """
 
     def __init__(self, docker: Docker, state_directory: str, helper_image: str) -> None:
@@ -37,7 +42,8 @@ class Services:
         self.project = Project(docker, helper_image)
         self.images = Images(docker)
         self.state = StateFile(docker, state_directory)
-        self.editing, self.planning = asyncio.Lock(), asyncio.Lock()
+        self.pending_edits = PendingEdits(docker, self.project, self.state)
+        self.editing, self.planning, self.attaching = asyncio.Lock(), asyncio.Lock(), asyncio.Lock()
 
     async def find(self, service: str) -> Container | None:
         """Return the service's container. If an interrupted change has left two, prefer the running one."""
@@ -65,7 +71,25 @@ class Services:
         return Helper(self.docker, self.helper_image, node, container)
 
     async def stop(self, service: str, timeout_s: float) -> Stopped:
+        with limit_pause(STOP_CHECK_VALID_S):
+            await self._record_sidecars(service)
         return await stop_service(self.docker, service, timeout_s)
+
+    async def _record_sidecars(self, service: str) -> None:
+        """After the stop, a sidecar that has exited with its parent would look like one that the user has stopped."""
+        containers = await self.docker.list_services()
+        nodes = {node.service for node in self.docker.project.nodes.values()}
+        if sidecars := [one for one in list_sidecars(containers, service) if one.service not in nodes]:
+            async with self.state.update() as state:
+                for sidecar in sidecars:
+                    parents = {one.service for one in containers if sidecar.is_attached_to(one)}
+                    state.sidecars.setdefault(sidecar.service, sorted(parents))
+
+    async def replace(self, service: str, *, force: bool) -> None:
+        """Recreate and start a service that is not a node. `force`: even if Compose sees no change."""
+        await self.pending_edits.require_none(service)
+        await self.docker.recreate(service, *(["--force-recreate"] if force else []), start=True)
+        await self.pending_edits.forget(service)
 
     async def hold(self, node: ComposeNode) -> Container:
         """Replace a stopped node's container with a placeholder, and return that. Raises DriverError if it runs."""
@@ -77,6 +101,7 @@ class Services:
                 remedy="try again, and leave it stopped during the task",
             )
         if before is not None and not before.is_held:
+            await self.pending_edits.require_none(service)
             async with self.state.update() as state:
                 state.data_sources.setdefault(service, list_data_sources(node, before))
         async with self.editing:
@@ -84,7 +109,7 @@ class Services:
             await self.project.write(File(file.name), file.text, file.hold(service))
         if before is not None and before.is_held:
             return before
-        await self.docker.recreate(service, start=True, stop_timeout_s=60)
+        await self.docker.recreate(service, "--timeout=60", start=True)
         held = await self.require(service)
         if not held.is_held:
             await self.stop(service, 60)
@@ -113,17 +138,30 @@ class Services:
                 )
             if container is not None and container.status == "restarting":  # `docker start` would not end its pause
                 await self.stop(service, 0)
+            if service in state.data_sources:
+                await self.pending_edits.require_none(service)
             released = await self.release(service)
             if released or container is None or container.is_held or service in state.data_sources:
                 container = await self._recreate_verified(node, state)
-            await self.docker.run("docker", "start", container.id, action=f"start {service}")
+            await self._start_container(container)
             container = await self.require(service)
         return container
+
+    async def _start_container(self, container: Container) -> None:
+        """Only Compose runs hooks, and copies inline configs and secrets into a new container when it starts it."""
+        service = container.service
+        if container.status == "created":
+            definition = (await self.project.resolve())["services"][service]
+            if _START_ACTIONS & definition.keys():
+                await self.docker.recreate(service, "--no-recreate", start=True)
+                return
+        await self.docker.run("docker", "start", container.id, action=f"start {service}")
 
     async def _recreate_verified(self, node: ComposeNode, state: State) -> Container:
         """Create the container, and check its image and its data mounts before it starts. Otherwise hold it again."""
         service = node.service
-        await self.docker.recreate(service, start=False)
+        await self.docker.recreate(service, "--timeout=0", start=False)
+        await self.pending_edits.forget(service)
         container, plan, problem = await self.require(service), state.find_plan(service), None
         found = list_data_sources(node, container)
         if found != (sources := state.data_sources.get(service, found)):

@@ -5,18 +5,22 @@ from __future__ import annotations
 import json
 import posixpath
 import re
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
 
+from shardlift.errors import DriverError
 from shardlift.hosts.compose.container import Container
+from shardlift.hosts.compose.definitions import get_environment
 from shardlift.hosts.compose.file_edit import File, FileEdit
-from shardlift.hosts.compose.image_edits import require_unshared
-from shardlift.hosts.compose.project import Sources, find_file
+from shardlift.hosts.compose.project import Project, Sources
+from shardlift.hosts.compose.service_editor import ServiceEditor
 from shardlift.hosts.configuration.change import Change, decoded
 from shardlift.hosts.configuration.translate import BOOTSTRAP, Release, translate_settings
 from shardlift.hosts.configuration.yaml_settings import SettingsFile
+from shardlift.text.readable import some
 
-_SETTING = re.compile(r"[a-z0-9_]+\.[\w.-]+")
+_SETTING = re.compile(r"[a-z0-9_-]+\.[\w.-]+")
+_ENCODED = "ES_SETTING_"
 _SECURITY = "xpack.security.enabled"
 
 Variables = Mapping[str, str | None]
@@ -24,14 +28,13 @@ Variables = Mapping[str, str | None]
 
 @dataclass(frozen=True, slots=True)
 class SettingsChange:
-    """`environment`, `previous`: the changed variables after and before it, with None for an unset one.
+    """`environment`: the changed variables, with None for an unset one.
 
     `files`: the edits of mounted files, by their name in the configuration directory.
     """
 
     environment_edits: tuple[FileEdit, ...] = ()
     environment: Variables = field(default_factory=dict, repr=False)
-    previous: Variables = field(default_factory=dict, repr=False)
     files: Mapping[str, FileEdit] = field(default_factory=dict)
     notes: tuple[str, ...] = ()
 
@@ -50,55 +53,118 @@ class SettingsChange:
         return replace(self, files={**self.files, name: edit}, notes=self.notes + change.notes)
 
 
+def decode_setting(variable: str) -> str | None:
+    """Return the setting that the vendors' images take from this variable, or None.
+
+    Elasticsearch also accepts `ES_SETTING_NODE_NAME`, in which `_` stands for a dot, and `__` for an underscore.
+    """
+    if variable.startswith(_ENCODED):
+        return variable.removeprefix(_ENCODED).replace("_", ".").replace("..", "_").lower()
+    return variable if _SETTING.fullmatch(variable) else None
+
+
 def list_settings(environment: Variables) -> dict[str, str]:
-    """Return the variables that the vendors' entrypoints pass to the engine as settings."""
-    return {name: value for name, value in environment.items() if value and _SETTING.fullmatch(name)}
+    """Return the settings that these variables give the engine."""
+    return {name: value for variable, value in environment.items() if value and (name := decode_setting(variable))}
 
 
 def parse_settings(content: bytes, name: str) -> dict[str, str]:
     return {key: ",".join(one.words) for key, one in SettingsFile(content, name).settings.items()}
 
 
-def translate_node_settings(
-    sources: Sources, container: Container, directory: str, own: bytes, *, source: Release, target: Release
-) -> SettingsChange:
+async def translate_node_settings(
+    project: Project, sources: Sources, container: Container, directory: str, own: bytes, *, source: Release,
+    target: Release,
+) -> SettingsChange:  # fmt: skip
     """Return the changes of a node's variables, and of its settings file, whose content is `own`."""
-    name, before = f"{source.engine}.yml", list_settings(sources.services[container.service].get("environment", {}))
+    name, environment = f"{source.engine}.yml", get_environment(sources.model, container.service)
+    before = list_settings(environment)
     if _SECURITY in before or _SECURITY in parse_settings(own, name):  # the translation requires it in each file
         target = replace(target, secured=False)
     as_file = "".join(f"{key}: {json.dumps(value)}\n" for key, value in before.items()).encode()
     translated = translate_settings(as_file, source, target)
-    change = change_environment(sources, container.service, parse_settings(translated.content, name))
-    change = replace(change, notes=translated.notes)
+    after = {key: value or "[]" for key, value in parse_settings(translated.content, name).items()}  # a list of roles
+    change = await plan_environment(project, sources, container.service, after, target)
+    emptied = (variable for variable in change.environment if environment.get(variable) == "")
+    notes = (f"Shardlift unsets {variable}, because {target} rejects an empty value" for variable in emptied)
+    change = replace(change, notes=(*translated.notes, *notes))
     return change.with_file(container, directory, name, own, translate_settings(own, source, target))
 
 
-def remove_bootstrap_variables(sources: Sources, service: str) -> SettingsChange:
+async def remove_bootstrap_variables(
+    project: Project, sources: Sources, service: str, release: Release
+) -> SettingsChange:
     """Return the change that keeps an emptied node from bootstrapping a new cluster."""
-    settings = list_settings(sources.services[service].get("environment", {}))
-    return change_environment(sources, service, {key: one for key, one in settings.items() if key not in BOOTSTRAP})
+    settings = list_settings(get_environment(sources.model, service))
+    after = {key: value for key, value in settings.items() if key not in BOOTSTRAP}
+    return await plan_environment(project, sources, service, after, release)
 
 
-def change_environment(sources: Sources, service: str, after: Mapping[str, str]) -> SettingsChange:
-    """Return the edits that give the service exactly these settings."""
-    before = list_settings(sources.services[service].get("environment", {}))
+async def plan_environment(
+    project: Project, sources: Sources, service: str, after: Mapping[str, str], release: Release
+) -> SettingsChange:
+    """Return edits from which Compose resolves exactly these settings. Raises DriverError if there are none.
+
+    Deleting a line can reveal an inherited value, which is then unset. Compose fills an unset variable from `.env`, so
+    the last resort is an empty value. The entrypoints ignore that, but Elasticsearch 8 and later refuse to start.
+    """
+    accepts_empty = release.is_opensearch or release.version.major < 8  # noqa: PLR2004
+    environment = get_environment(sources.model, service)
+    unwanted = _list_obsolete_variables(environment, after)
+    overrides: dict[str, str | None] = {}
+    if not accepts_empty:
+        empty = (name for name, value in environment.items() if not value and name not in after)
+        overrides = dict.fromkeys(filter(decode_setting, empty))
+        unwanted += overrides
+    fallbacks: list[str | None] = [None, ""] if accepts_empty else [None]
+    while True:
+        try:
+            change = change_environment(sources, service, after, overrides)
+        except DriverError as error:
+            places = await _describe_places(project, sources, service, unwanted)
+            raise DriverError(f"{places} must be changed, but {error.message}", remedy=error.remedy) from None
+        resolved = get_environment(await project.preview(apply=change.edits), service) if change.edits else environment
+        unwanted = [name for name in unwanted if resolved.get(name) or (name in resolved and not accepts_empty)]
+        if not unwanted:
+            return change
+        if not fallbacks:
+            raise DriverError(
+                f"{await _describe_places(project, sources, service, unwanted)} cannot be unset for {service} alone",
+                remedy="move it from there into the `environment` of each service that needs it",
+            )
+        overrides |= dict.fromkeys(unwanted, fallbacks.pop(0))
+
+
+async def _describe_places(project: Project, sources: Sources, service: str, variables: Collection[str]) -> str:
+    places = await project.locate_variables(sources, service)
+    return some([f"{name} in {places[name]}" if name in places else name for name in variables])
+
+
+def change_environment(
+    sources: Sources, service: str, after: Mapping[str, str], overrides: Variables | None = None
+) -> SettingsChange:
+    """Return the edits that add, rename and remove settings to match `after`.
+
+    `overrides`: the variables that get this value instead of being removed.
+    """
+    environment, editor = get_environment(sources.model, service), ServiceEditor(sources, service)
+    before, overrides = list_settings(environment), overrides or {}
     added = {name: value for name, value in after.items() if name not in before}
-    changed = {name: after.get(name) for name in (*before, *added) if before.get(name) != after.get(name)}
-    path, edits = ("services", service, "environment"), []
-    for name in [name for name in changed if name not in added]:
-        file = find_file(sources.files, service, "environment", name)
-        new_name = next((one for one, value in added.items() if value == before[name]), None)
-        text = file.rename((*path, name), new_name) if new_name else None
-        if new_name and text:  # the value may come from a variable, which must stay one
-            del added[new_name]
-        edits.append((file, text or file.remove((*path, name))))
+    removed = [name for name in _list_obsolete_variables(environment, after) if name not in overrides]
+    changed: Variables = {**dict.fromkeys((*removed, *overrides)), **added}
     for name, value in added.items():
-        file = find_file(sources.files, service, "environment")
-        edits.append((file, file.set_value((*path, name), value)))
-    for file, text in edits:
-        require_unshared(sources, file, service, text)
-    return SettingsChange(
-        tuple(FileEdit(File(file.name), file.text, text) for file, text in edits),
-        changed,
-        {name: before.get(name) for name in changed},
-    )
+        old_name = next((one for one in removed if environment[one] == value), None)
+        if old_name is None or name in environment:
+            editor.set_entry("environment", name, value)
+        else:
+            editor.rename_variable(old_name, name, value)
+            removed.remove(old_name)
+    for name, override in overrides.items():
+        editor.set_entry("environment", name, override)
+    for name in removed:
+        editor.remove_variable(name)
+    return SettingsChange(tuple(editor.edits), changed)
+
+
+def _list_obsolete_variables(environment: Variables, settings: Mapping[str, str]) -> list[str]:
+    return [name for name, value in environment.items() if value and decode_setting(name) not in {None, *settings}]

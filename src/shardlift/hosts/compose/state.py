@@ -45,6 +45,12 @@ class ServicePlan:
     def edits(self) -> tuple[FileEdit, ...]:
         return *self.settings.edits, *self.image.pins
 
+    @property
+    def edited_keys(self) -> set[str]:
+        """The keys of the service's flattened definition that the edits change."""
+        variables = {f"environment.{name}" for name in self.settings.environment}
+        return variables | {value.key for value in self.image.values}
+
 
 @dataclass(slots=True)
 class Upgrade:
@@ -76,6 +82,8 @@ class State:
     `kept`: the key of its rollback data. `archives`: the service and the digest of each saved image, by image ID.
     `returned`: its last completed rollback attempt. `incomplete`: its image and its data may not match. `data_sources`:
     the volumes that had its data when it was put on hold. `stopped`: Kibana or Dashboards that must be started again.
+    `sidecars`: the services to which it must be attached again. `definitions`: the digests of its definition when that
+    last matched its container, until the task has replaced the container.
     """
 
     upgrade: Upgrade | None = None
@@ -85,6 +93,8 @@ class State:
     incomplete: set[str] = field(default_factory=set)
     data_sources: dict[str, list[str]] = field(default_factory=dict)
     stopped: set[str] = field(default_factory=set)
+    sidecars: dict[str, list[str]] = field(default_factory=dict)
+    definitions: dict[str, dict[str, str]] = field(default_factory=dict)
 
     def find_plan(self, service: str) -> ServicePlan | None:
         return self.upgrade.plans.get(service) if self.upgrade else None

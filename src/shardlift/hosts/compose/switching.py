@@ -5,9 +5,9 @@ from __future__ import annotations
 from dataclasses import replace
 
 from shardlift.errors import DriverError
+from shardlift.hosts.compose.definitions import list_changed_services
 from shardlift.hosts.compose.file_edit import EditConflictError, FileEdit
 from shardlift.hosts.compose.image_edits import FinalEdits
-from shardlift.hosts.compose.project import Model
 from shardlift.hosts.compose.services import Services
 from shardlift.hosts.compose.state import State, Upgrade
 from shardlift.text.readable import some
@@ -25,7 +25,7 @@ async def switch_forward(services: Services, service: str) -> None:
         if plan.image.new_image is None and plan.old_image_id:  # without a name, `image prune` would delete it
             await services.images.tag(plan.old_image_id, services.images.name_staged(service, "previous"))
         await services.project.rewrite(apply=plan.edits)
-        if others := _list_differences(before, await services.project.resolve()) - {service}:
+        if others := list_changed_services(before, await services.project.resolve()) - {service}:
             await services.project.rewrite(undo=plan.edits)
             raise DriverError(
                 f"the edit for {service} would also change {some(sorted(others))}",
@@ -35,7 +35,7 @@ async def switch_forward(services: Services, service: str) -> None:
 
 
 async def finalize_files(services: Services) -> None:
-    """Replace the pins by the final edits. If the services would then differ in any way, the pins stay."""
+    """Replace the pins by the final edits. If that has an effect that was not planned, the pins stay."""
     async with services.editing:
         async with services.state.update() as state:
             upgrade = _get_upgrade(state)
@@ -45,7 +45,7 @@ async def finalize_files(services: Services) -> None:
         before = await services.project.resolve()
         try:
             await services.project.rewrite(undo=_list_pins(upgrade), apply=upgrade.final.edits)
-            if not _list_differences(before, await services.project.resolve()):
+            if list_changed_services(before, await services.project.resolve()) <= {*upgrade.final.affected}:
                 return
         except EditConflictError:
             pass
@@ -84,11 +84,6 @@ async def _restore_pins(services: Services, upgrade: Upgrade) -> None:
 
 def _list_pins(upgrade: Upgrade) -> list[FileEdit]:
     return [pin for service in sorted(upgrade.switched) for pin in upgrade.plans[service].image.pins]
-
-
-def _list_differences(before: Model, after: Model) -> set[str]:
-    first, second = before["services"], after["services"]
-    return {name for name in {*first, *second} if first.get(name) != second.get(name)}
 
 
 def _get_upgrade(state: State) -> Upgrade:

@@ -6,12 +6,13 @@ from collections.abc import Mapping
 
 from shardlift.errors import DriverError
 from shardlift.hosts.compose.container import Container
-from shardlift.hosts.compose.dashboards import list_dashboards
-from shardlift.hosts.compose.image_edits import ImageChange, plan_final_edits, plan_image_change, require_unshared
+from shardlift.hosts.compose.dashboards import is_known_dashboards, list_dashboards
+from shardlift.hosts.compose.image_edits import ImageChange, plan_image_change, require_unshared
 from shardlift.hosts.compose.project import Sources, find_file
 from shardlift.hosts.compose.services import Services
 from shardlift.hosts.compose.settings_edits import SettingsChange, translate_node_settings
 from shardlift.hosts.compose.state import ServicePlan, Upgrade
+from shardlift.hosts.compose.version_edits import plan_final_edits
 from shardlift.hosts.configuration.jvm_options import LOGGING, OPTIONS, with_defaults
 from shardlift.hosts.configuration.translate import Release
 from shardlift.model import Image
@@ -48,13 +49,14 @@ async def plan_upgrade(services: Services, nodes: Nodes, target: Image, key: str
         try:
             change = plan_image_change(sources, service, str(oldest.version), version)
         except DriverError as error:
-            skipped[service] = error.message, str(error.remedy)
+            if is_known_dashboards(service, sources.services[service]):
+                skipped[service] = error.message, str(error.remedy)
             continue
         found, image = await services.find(service), sources.services[service].get("image", "")
         old = (found.image, found.image_id) if found else (image or f"{services.docker.project.name}-{service}", "")
         dashboards[service] = ServicePlan(*old, _name_image(services, service, change, version), change)
-    changes = {service: plan.image for service, plan in {**plans, **dashboards}.items()}
-    final = await plan_final_edits(services.project, sources, changes)
+    final, extended = await plan_final_edits(services, sources, {**plans, **dashboards})
+    plans, dashboards = ({service: extended[service] for service in group} for group in (plans, dashboards))
     return Upgrade(key, target.id, plans, dashboards, skipped, final)
 
 
@@ -68,7 +70,9 @@ async def _plan_settings(
 ) -> SettingsChange:  # fmt: skip
     own = await services.read_file(container, f"{node.config}/{source.engine}.yml") or b""
     release = Release(target.engine, target.version, secured=True)
-    change = translate_node_settings(sources, container, node.config, own, source=source, target=release)
+    change = await translate_node_settings(
+        services.project, sources, container, node.config, own, source=source, target=release
+    )
     for name in (OPTIONS, LOGGING):  # a mounted copy has the defaults of the old version
         path = f"{node.config}/{name}"
         if container.find_mount(path) and (content := await services.read_file(container, path)):

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from datetime import timedelta
 
 from shardlift.model import Deprecation, EngineKind, Finding, HostSeen, Image, TaskKind, Version
+from shardlift.model.cluster import COMPOSE, COMPOSE_SSH
 from shardlift.model.finding import FindingTag
 from shardlift.planning.advice.changes import change_indices
 from shardlift.planning.paths.versions import cannot_open
@@ -190,6 +191,15 @@ def _has_recent_security_index(rule_input: RuleInput) -> bool:
     )
 
 
+def _advise_removal_from_files(rule_input: RuleInput, key: str) -> str:
+    """A restart does not apply an edit of a Compose service's variables."""
+    if rule_input.cluster.driver not in {COMPOSE, COMPOSE_SSH}:
+        return "remove the line from opensearch.yml, restart those nodes one at a time"
+    files = sorted({host.setting_files.get(key, "opensearch.yml") for host in rule_input.hosts.values()})
+    places = ", ".join(files) or "the services' environment, env_file or opensearch.yml"
+    return f"remove it from {places}, recreate those nodes' containers one at a time"
+
+
 def clients_supported(rule_input: RuleInput) -> Iterator[Finding]:
     """No client is too old for the target version.
 
@@ -203,7 +213,7 @@ def clients_supported(rule_input: RuleInput) -> Iterator[Finding]:
         stored = OVERRIDE in settings.transient or OVERRIDE in settings.persistent
         steps = [removal(settings, [OVERRIDE])] if stored else []
         if nodes or not stored:
-            steps.append("remove the line from opensearch.yml, restart those nodes one at a time")
+            steps.append(_advise_removal_from_files(rule_input, OVERRIDE))
         yield blocks(
             reason="old clients may require version 7.10.2, which the target version no longer reports",
             evidence=f"{OVERRIDE} is true" + (f" in the configuration of {some(nodes)}" if nodes else ""),

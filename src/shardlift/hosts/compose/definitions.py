@@ -1,0 +1,55 @@
+"""Compares the definitions of services, as Compose has resolved them. Pure."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from collections.abc import Mapping
+from typing import Any
+
+from shardlift.hosts.compose.project import Model
+
+_NOT_IN_CONTAINER = frozenset({"depends_on", "profiles", "pull_policy", "env_file"})
+
+
+def flatten_definition(model: Model, service: str) -> dict[str, Any]:
+    """Return what determines the service's container, with keys such as `ports` and `environment.NAME`.
+
+    That includes the top-level volumes, networks, configs and secrets that it uses.
+    """
+    definition = model["services"].get(service, {})
+    flat = {key: value for key, value in definition.items() if key not in _NOT_IN_CONTAINER and key[:2] != "x-"}
+    for key in ("environment", "labels", "build", "build.args"):
+        entries = flat.pop(key, None) or {}
+        flat |= {f"{key}.{name}": value for name, value in entries.items()}
+    for kind in ("volumes", "networks", "configs", "secrets"):
+        names = (one if isinstance(one, str) else one.get("source") for one in definition.get(kind, ()))
+        flat |= {f"{kind}.{name}": model[kind][name] for name in names if name in model.get(kind, {})}
+    return flat
+
+
+def digest_definition(model: Model, service: str) -> dict[str, str]:
+    """Return the flattened definition with a digest in the place of each value, so that it can be stored."""
+    return {
+        key: hashlib.sha256(json.dumps(value, sort_keys=True).encode()).hexdigest()[:16]
+        for key, value in flatten_definition(model, service).items()
+    }
+
+
+def list_changed_keys(before: Mapping[str, Any], after: Mapping[str, Any]) -> list[str]:
+    return sorted(key for key in {*before, *after} if before.get(key) != after.get(key))
+
+
+def list_changed_services(before: Model, after: Model) -> set[str]:
+    names = {*before["services"], *after["services"]}
+    return {name for name in names if flatten_definition(before, name) != flatten_definition(after, name)}
+
+
+def get_environment(model: Model, service: str) -> dict[str, str]:
+    """Return the variables that the service sets. As everywhere in a model, `$` is written as `$$`."""
+    environment = model["services"].get(service, {}).get("environment", {})
+    return {name: value for name, value in environment.items() if value is not None}
+
+
+def unescape(text: str) -> str:
+    return text.replace("$$", "$")

@@ -1,0 +1,88 @@
+"""Finds the differences between a container and the files that would recreate it. Changes nothing."""
+
+from __future__ import annotations
+
+import posixpath
+from collections.abc import Collection
+
+from shardlift.hosts.compose.container import HOLD_MESSAGE, Container
+from shardlift.hosts.compose.definitions import unescape
+from shardlift.hosts.compose.findings import block
+from shardlift.hosts.compose.pending_edits import advise_pending_edit
+from shardlift.hosts.compose.project import Sources
+from shardlift.hosts.compose.services import Services
+from shardlift.hosts.compose.variables import advise_variables, list_missing_variables, list_references, parse_env_file
+from shardlift.model import Finding
+from shardlift.text.readable import some
+from shardlift.text.remedy import advise
+
+_DIFFERS = "the Compose files differ from the running container"
+_INJECTION_DIRECTORIES = {"configs": "/", "secrets": "/run/secrets"}
+
+
+async def check_drift(services: Services, sources: Sources, container: Container) -> Finding | None:
+    """Return a finding if a new container would differ, because of a pending edit or a missing variable."""
+    service, docker = container.service, services.docker
+    if service not in sources.services:
+        remedy = "restore its definition, or start the nodes from the same files and adopt the project again"
+        return block(service, _DIFFERS, f"{some(docker.project.files)} does not define it", remedy)
+    if HOLD_MESSAGE in str(sources.services[service].get("entrypoint")):  # an interrupted task has written this
+        return None
+    if not await docker.would_recreate(service):
+        return await _check_injected_files(services, sources, container)
+    environment = sources.services[service].get("environment", {})
+    differing = [name for name, value in environment.items() if _differs(value, container.environment.get(name))]
+    used = await _list_used_variables(services, sources, service, differing)
+    if missing := list_missing_variables(used, sources.env_files.values(), docker.project):
+        remedy = advise(
+            "{}. If you have edited the service instead, {}",
+            *(advise_variables(missing, docker.project), advise_pending_edit(service)),
+        )
+        return block(service, _DIFFERS, f"it uses variables that no file sets: {', '.join(missing)}", remedy)
+    evidence = "`docker compose up -d` would recreate it"
+    if differing:
+        evidence += f", and change {some(differing)}"
+    elif await docker.find_image(container.image) != container.image_id:
+        evidence += f", because {container.image} now refers to a different image"
+    shell = ". If a value comes from your shell, repeat `cluster adopt` with --compose-env NAME"
+    return block(service, _DIFFERS, evidence, advise_pending_edit(service) + shell)
+
+
+def _differs(resolved: str | None, actual: str | None) -> bool:
+    return unescape(resolved or "") != (actual or "")
+
+
+async def _list_used_variables(
+    services: Services, sources: Sources, service: str, differing: Collection[str]
+) -> set[str]:
+    """Return the variables that can explain a difference. In the environment, only differing entries count."""
+    environment = sources.services[service].get("environment", {})
+    used = {name for name in differing if environment[name] is None}  # these are passed through from the shell
+    for file in sources.files:
+        definition = file.resolve("services", service) or {}
+        used |= list_references([value for key, value in definition.items() if key not in {"environment", "build"}])
+        used |= list_references([file.resolve("services", service, "environment", name) for name in differing])
+    for text in (await services.project.read_env_files(sources, service)).values():
+        used |= list_references([value for name, value in parse_env_file(text).items() if name in differing])
+    return used
+
+
+async def _check_injected_files(services: Services, sources: Sources, container: Container) -> Finding | None:
+    """Compose copies configs and secrets without a `file` into each new container, and its dry run ignores them."""
+    service, project = container.service, services.docker.project
+    for kind, directory in _INJECTION_DIRECTORIES.items():
+        for reference in sources.services[service].get(kind, ()):
+            name = reference["source"]
+            source, path = sources.model[kind][name], posixpath.join(directory, reference.get("target") or name)
+            if variable := source.get("environment"):
+                if missing := list_missing_variables([variable], sources.env_files.values(), project):
+                    evidence = f"{path} needs variables that no file sets: {', '.join(missing)}"
+                    return block(service, _DIFFERS, evidence, advise_variables(missing, project))
+            elif content := source.get("content"):
+                actual = await services.read_file(container, path) or b""
+                if not actual.startswith(unescape(content).encode()):  # an entrypoint can append to it
+                    used = list_references([file.resolve(kind, name) for file in sources.files])
+                    missing = list_missing_variables(used, sources.env_files.values(), project)
+                    remedy = advise_variables(missing, project) if missing else advise_pending_edit(service)
+                    return block(service, _DIFFERS, f"a new container would get a different {path}", remedy)
+    return None

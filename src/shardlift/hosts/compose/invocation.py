@@ -1,0 +1,104 @@
+"""Builds the commands that run Compose with a project's own files and variables. Pure.
+
+A server or a later rollback has no shell to inherit from, so Compose never gets the variables of Shardlift's own
+environment. Stored variables and file contents can be secret. They go through standard input, as shell commands.
+"""
+
+from __future__ import annotations
+
+import json
+import posixpath
+import secrets
+import shlex
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from pathlib import PurePosixPath
+from typing import Any
+
+from shardlift.model.access import DOCKER_CLIENT_VARIABLES, ComposeProject
+
+INHERITED_VARIABLES = ("HOME", "USER", *DOCKER_CLIENT_VARIABLES)
+_RUN_INPUT = 'eval "$(cat)"'
+_CLEAR_ENVIRONMENT = rf"""for name in $(env | sed -n 's/^\([A-Za-z_][A-Za-z0-9_]*\)=.*/\1/p'); do
+    case $name in {" | ".join(INHERITED_VARIABLES)}) ;; *) command unset "$name" 2>/dev/null ;; esac
+done"""
+# A .env file could otherwise hide the output of a dry run, or make `up` remove unrelated containers.
+_FIXED_VARIABLES = {"COMPOSE_PROGRESS": "plain", "COMPOSE_REMOVE_ORPHANS": "false"}
+_READ_ONLY_IN_BASH = frozenset({"UID", "EUID", "PPID"})
+# Compose would die of SIGPIPE in the middle of a change if Shardlift were killed. The next change waits for the lock.
+_DETACHED = """exec 9<. && flock 9 || exit
+shardlift_output=$("$@" 2>&1 9<&-) || { printf '%s\\n' "$shardlift_output" >&2 && exit 1; }"""
+
+
+@dataclass(frozen=True, slots=True)
+class Invocation:
+    argv: tuple[str, ...]
+    stdin: bytes = field(repr=False)
+
+
+def build_invocation(project: ComposeProject, arguments: Sequence[str], *, detached: bool = False) -> Invocation:
+    """Return a command that reads the project's files. A `detached` one finishes even if Shardlift is killed."""
+    script = (_CLEAR_ENVIRONMENT, *_prepare(project, project.directory), _DETACHED if detached else 'exec "$@"')
+    return _build(script, (*_list_options(project), *arguments))
+
+
+def build_model_invocation(
+    project: ComposeProject, name: str, model: Mapping[str, Any], arguments: Sequence[str]
+) -> Invocation:
+    """Return a command for a resolved model, as the project `name`. Its secrets can still refer to variables."""
+    own = ComposeProject(project.directory, name=name, files=("-",), env_files=project.env_files)
+    script = (*_prepare(project, project.directory), f'printf %s {shlex.quote(json.dumps(model))} | "$@"')
+    return _build(script, (*_list_options(own), *arguments))
+
+
+def name_mirror() -> str:
+    return f"/tmp/shardlift-preview-{secrets.token_hex(16)}"  # noqa: S108 - `mkdir` fails if it exists
+
+
+def build_preview_invocation(
+    project: ComposeProject, mirror: str, texts: Mapping[str, str], arguments: Sequence[str]
+) -> Invocation:
+    """Return a command that sees these texts instead of the files at their paths. No file of the user changes.
+
+    Compose runs in the private directory `mirror`, which has the texts, and links to everything around them. So
+    `include`, `extends` and `env_file` resolve as they will after the edit.
+    """
+    texts = {posixpath.normpath(path): text for path, text in texts.items()}
+    directories = sorted({str(parent) for path in texts for parent in PurePosixPath(path).parents})
+    script = [
+        _CLEAR_ENVIRONMENT,
+        f"mkdir -m 700 {mirror} || exit",
+        f"trap 'rm -rf {mirror}' EXIT; trap 'exit 1' HUP INT PIPE TERM",
+        f"mkdir -p {shlex.join(mirror + directory for directory in directories)} || exit",
+    ]
+    # The texts come first, so that nothing is written through a link.
+    script += [f"printf %s {shlex.quote(text)} >{shlex.quote(mirror + path)} || exit" for path, text in texts.items()]
+    for directory in directories:
+        source, target = shlex.quote(directory), shlex.quote(mirror + directory)
+        script.append(f"find -H {source} -mindepth 1 -maxdepth 1 -exec ln -s -t {target} {{}} + 2>/dev/null")
+    script += [*_prepare(project, mirror + project.directory), '"$@"']
+    return _build(script, (*_list_options(project, mirror), *arguments))
+
+
+def _prepare(project: ComposeProject, directory: str) -> Iterator[str]:
+    yield f"cd -- {shlex.quote(directory)} || exit"
+    if "HOME" in project.variables:  # it must not select a different Docker context
+        yield 'export DOCKER_CONFIG="${DOCKER_CONFIG:-$HOME/.docker}"'
+    for name, value in {**project.variables, **_FIXED_VARIABLES}.items():
+        assignment = shlex.quote(f"{name}={value}")
+        yield f'set -- env {assignment} "$@"' if name in _READ_ONLY_IN_BASH else f"export {assignment}"
+
+
+def _list_options(project: ComposeProject, root: str = "") -> Iterator[str]:
+    """All profiles are enabled, because containers do not record them. Commands that change something name services."""
+    yield from ("--ansi", "never", "--profile", "*", "--project-name", project.name)
+    yield from ("--project-directory", root + project.directory)
+    for option, paths in (("--file", project.files), ("--env-file", project.env_files)):
+        for path in paths:
+            yield from (option, root + path if posixpath.isabs(path) else path)
+
+
+def _build(script: Sequence[str], arguments: Sequence[str]) -> Invocation:
+    """In braces, a script that arrives incomplete is a syntax error, and no part of it runs."""
+    text = "\n".join(("{", *script, "}"))
+    return Invocation(("sh", "-c", _RUN_INPUT, "compose", "docker", "compose", *arguments), text.encode())

@@ -1,0 +1,69 @@
+"""Keeps a task from applying an edit that the user makes while the task is running.
+
+Compose's dry run cannot tell such an edit from Shardlift's own. So each definition is recorded when it has been
+checked, and compared again before its container is replaced.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from shardlift.errors import DriverError
+from shardlift.hosts.compose.definitions import digest_definition, list_changed_keys
+from shardlift.hosts.compose.docker import Docker
+from shardlift.hosts.compose.project import Model, Project
+from shardlift.hosts.compose.settings_edits import decode_setting
+from shardlift.hosts.compose.state import StateFile
+from shardlift.hosts.configuration.translate import BOOTSTRAP
+from shardlift.text.printed import command
+from shardlift.text.readable import some
+from shardlift.text.remedy import advise
+
+
+class PendingEditError(DriverError):
+    """A new container would have a change that the user has not applied."""
+
+
+class PendingEdits:
+    """The recorded definitions of one project."""
+
+    def __init__(self, docker: Docker, project: Project, state: StateFile) -> None:
+        self._docker, self._project, self._state = docker, project, state
+
+    async def record(self, model: Model, services: Iterable[str]) -> None:
+        """Record the definitions of services whose containers match the model."""
+        async with self._state.update() as state:
+            state.definitions |= {service: digest_definition(model, service) for service in services}
+
+    async def forget(self, service: str) -> None:
+        """Call this after the replacement. If the new container fails, a retry must apply the operator's fix."""
+        async with self._state.update() as state:
+            state.definitions.pop(service, None)
+
+    async def require_none(self, service: str) -> None:
+        """Raise PendingEditError if the user has edited the service, and has not applied the edit."""
+        state = await self._state.read()
+        if service not in state.definitions:
+            return
+        model, plan = await self._project.resolve(), state.find_plan(service)
+        own = plan.edited_keys if plan else set()
+        if any(node.service == service for node in self._docker.project.nodes.values()):
+            own.add("entrypoint")  # the hold
+        edited = [
+            key
+            for key in list_changed_keys(state.definitions[service], digest_definition(model, service))
+            if key not in own and decode_setting(key.removeprefix("environment.")) not in BOOTSTRAP
+        ]
+        if not edited:
+            return
+        if await self._docker.would_recreate(service):
+            raise PendingEditError(
+                f"the service {service} was edited during the task: {some(edited)}",
+                remedy=advise("{}; then try again", advise_pending_edit(service)),
+            )
+        await self.record(model, [service])
+
+
+def advise_pending_edit(service: str) -> str:
+    up = command("docker compose up -d --no-deps --force-recreate {}", service)
+    return advise("undo the edit, or apply it with `{}`", up)

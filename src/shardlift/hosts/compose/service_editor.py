@@ -1,0 +1,53 @@
+"""Plans changes to the `environment` and `labels` of one service, without changing any other service. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from shardlift.hosts.compose.compose_file import ComposeFile
+from shardlift.hosts.compose.file_edit import File, FileEdit
+from shardlift.hosts.compose.image_edits import require_unshared
+from shardlift.hosts.compose.project import Sources, find_file
+
+
+class ServiceEditor:
+    """Collects `edits`. Each builds on those before it, starting with `earlier`.
+
+    Change each entry only once, or the edits cannot be applied a second time. All methods raise DriverError.
+    """
+
+    def __init__(self, sources: Sources, service: str, earlier: Sequence[FileEdit] = ()) -> None:
+        self._sources, self._service = sources, service
+        self._files = {file.name: file for file in sources.files}
+        for path, text in {edit.file.path: edit.after for edit in earlier}.items():
+            self._files[path] = ComposeFile(path, text)
+        self.edits: list[FileEdit] = []
+
+    def set_entry(self, block: str, name: str, value: str | None) -> None:
+        """None unsets a variable, also one that comes from an anchor, an `env_file` or another file."""
+        file = self._open_block(block, name)
+        self._record(file, file.set_value(("services", self._service, block, name), value))
+
+    def remove_variable(self, name: str) -> None:
+        file = self._open_block("environment", name)
+        self._record(file, file.remove(("services", self._service, "environment", name)))
+
+    def rename_variable(self, name: str, new_name: str, value: str) -> None:
+        """Keep the value as it is written, because it may refer to a variable. `value`: as Compose has resolved it."""
+        file, path = self._open_block("environment", name), ("services", self._service, "environment", name)
+        if text := file.rename(path, new_name):
+            self._record(file, text)
+        else:
+            self.set_entry("environment", new_name, file.resolve(*path) or value)
+            self.remove_variable(name)
+
+    def _open_block(self, block: str, name: str) -> ComposeFile:
+        file = find_file(list(self._files.values()), self._service, block, name)
+        self._record(file, file.open_block(self._service, block))
+        return self._files[file.name]
+
+    def _record(self, file: ComposeFile, text: str) -> None:
+        if text != file.text:
+            require_unshared(self._sources, file, self._service, text)
+            self.edits.append(FileEdit(File(file.name), file.text, text))
+            self._files[file.name] = ComposeFile(file.name, text)

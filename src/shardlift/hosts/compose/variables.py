@@ -1,0 +1,53 @@
+"""Finds the variables that a service uses and that only the user's shell can have provided. Pure."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Collection, Iterable
+
+from shardlift.hosts.compose.invocation import INHERITED_VARIABLES
+from shardlift.model.access import ComposeProject
+from shardlift.text.readable import some
+
+# Anything else after a `$` could be part of a password, and must not be printed.
+_REFERENCE = re.compile(r"\$\{([A-Za-z_]\w{0,200})|(?<!\w)\$([A-Z_][A-Z0-9_]{0,200})\b")
+
+
+def parse_env_file(text: str) -> dict[str, str]:
+    """Return each name with the rest of its line. Only Compose knows the values."""
+    entries = {}
+    for line in text.removeprefix("\ufeff").splitlines():
+        name, *value = re.split(r"[=:]", line.strip().removeprefix("export "), maxsplit=1)
+        if value and not name.startswith("#"):
+            entries[name.strip()] = value[0]
+    return entries
+
+
+def list_references(definition: object) -> set[str]:
+    """Return the variables that a part of a file interpolates."""
+    text = json.dumps(definition).replace("$$", "")
+    return {braced or plain for braced, plain in _REFERENCE.findall(text)}
+
+
+def list_missing_variables(names: Iterable[str], env_files: Iterable[str], project: ComposeProject) -> list[str]:
+    """Return those of the variables that Shardlift has no value for, and those that their values depend on."""
+    defined = {name: value for text in env_files for name, value in parse_env_file(text).items()}
+    seen, pending, missing = {*project.variables, *INHERITED_VARIABLES}, set(names), []
+    while pending := pending - seen:
+        seen.add(name := pending.pop())
+        references = list_references(defined.get(name))
+        if name not in defined or name in references:
+            missing.append(name)
+        pending |= references
+    return sorted(missing)
+
+
+def advise_variables(names: Collection[str], project: ComposeProject) -> str:
+    """An adoption replaces the stored variables, so the options include those too."""
+    options = " ".join(f"--compose-env {name}" for name in sorted({*names, *project.variables}))
+    file = project.env_files[-1] if project.env_files else ".env"
+    return (
+        f"Shardlift ignores your shell's variables. Set {some(sorted(names))} in {file}, or export the values and "
+        f"repeat `cluster adopt` with {options}"
+    )

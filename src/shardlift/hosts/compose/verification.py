@@ -1,0 +1,80 @@
+"""Repeats the checks during a task, because the files and containers can change after the request.
+
+Each function raises DriverError, or records the definitions that it has found to match their containers.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Iterable
+
+from shardlift.errors import DriverError
+from shardlift.hosts.compose.checks import check_dashboards, check_node
+from shardlift.hosts.compose.container import list_sidecars
+from shardlift.hosts.compose.drift import check_drift
+from shardlift.hosts.compose.project import Sources
+from shardlift.hosts.compose.services import Services
+from shardlift.hosts.compose.sidecars import check_sidecars
+from shardlift.model import Finding, Severity, Version
+from shardlift.model.access import ComposeNode
+from shardlift.text.remedy import advise
+
+
+async def verify_node(services: Services, node: ComposeNode, version: str) -> None:
+    """Verify a node and its sidecars before an upgrade or a replacement. `version`: the one that it runs."""
+    sources = await services.project.load()
+    await _require_none_blocking(check_node(services, sources, node, version))
+    await _record_definitions(services, sources, node.service)
+
+
+async def verify_node_recovery(services: Services, service: str) -> None:
+    """Verify a node and its sidecars before a rollback or a rejection.
+
+    Files in the node's container do not count, because the node gets the configuration that it had before the upgrade.
+    """
+    container = await services.find(service)
+    if container is None or not container.is_active:
+        return
+    sources = await services.project.load()
+    if drift := await check_drift(services, sources, container):
+        raise _build_error(drift)
+    await _require_none_blocking(check_sidecars(services, sources, container))
+    await _record_definitions(services, sources, service)
+
+
+async def verify_dashboards(services: Services, names: Iterable[str], target: Version | None = None) -> None:
+    """Verify Kibana or Dashboards services, except those that the task has already verified and stopped."""
+    for service in sorted({*names} - (await services.state.read()).stopped):
+        sources = await services.project.load()
+        await _require_none_blocking(check_dashboards(services, sources, service, target))
+        await _record_definitions(services, sources, service)
+
+
+async def verify_result(services: Services, names: Iterable[str]) -> None:
+    """Verify that `up -d` would change none of these services, and none of their sidecars."""
+    containers, affected = await services.docker.list_services(), set(names)
+    affected |= {sidecar.service for service in affected for sidecar in list_sidecars(containers, service)}
+    running = {one.service: one for one in containers if one.service in affected and one.is_active}
+    if running and await services.docker.would_recreate(*sorted(running)):
+        sources = await services.project.load()
+        for container in running.values():
+            if drift := await check_drift(services, sources, container):
+                raise _build_error(drift, "the nodes are running, but the final check failed for ")
+
+
+async def _require_none_blocking(findings: AsyncIterator[Finding]) -> None:
+    if blocking := [finding async for finding in findings if finding.severity is Severity.BLOCK]:
+        raise _build_error(blocking[0])
+
+
+def _build_error(finding: Finding, context: str = "") -> DriverError:
+    return DriverError(
+        f"{context}{finding.subject}: {finding.reason} ({finding.evidence})",
+        remedy=advise("{}; then try again", finding.remedy),
+    )
+
+
+async def _record_definitions(services: Services, sources: Sources, service: str) -> None:
+    containers = await services.docker.list_services()
+    if any(one.service == service and one.is_active for one in containers):
+        sidecars = (one.service for one in list_sidecars(containers, service))
+        await services.pending_edits.record(sources.model, (service, *sidecars))

@@ -1,0 +1,166 @@
+"""Plans the edits that end an upgrade: they write the version where the user keeps it, such as in `.env`."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+
+from ruamel.yaml.nodes import ScalarNode
+
+from shardlift.errors import DriverError
+from shardlift.hosts.compose.container import Container, list_sidecars
+from shardlift.hosts.compose.definitions import flatten_definition, list_changed_keys, list_changed_services
+from shardlift.hosts.compose.file_edit import File, FileEdit
+from shardlift.hosts.compose.image_edits import FinalEdits, Value
+from shardlift.hosts.compose.project import Model, Sources, find_file
+from shardlift.hosts.compose.service_editor import ServiceEditor
+from shardlift.hosts.compose.services import Services
+from shardlift.hosts.compose.settings_edits import decode_setting
+from shardlift.hosts.compose.state import ServicePlan
+from shardlift.text.readable import some
+
+_VARIABLE = re.compile(r"\$\{?([A-Za-z_]\w{0,200})")
+_KEEP_TAGS = "keep the exact tags, because the old version cannot open the upgraded data"
+
+Plans = Mapping[str, ServicePlan]
+
+
+class _PinsRequiredError(Exception):
+    """The version cannot be set at its source."""
+
+    def __init__(self, cause: str, remedy: str = _KEEP_TAGS) -> None:
+        super().__init__(cause)
+        self.final = FinalEdits(obstacle=cause, remedy=remedy)
+
+
+@dataclass(frozen=True, slots=True)
+class _VersionSource:
+    """`variables`: the new value of each variable that the edits change."""
+
+    edits: tuple[FileEdit, ...]
+    variables: Mapping[str, str]
+
+    @property
+    def name(self) -> str:
+        return some(sorted(self.variables)) or "the shared image"
+
+
+async def plan_final_edits(services: Services, sources: Sources, plans: Plans) -> tuple[FinalEdits, Plans]:
+    """Return the final edits, and the plans with the additional pins that those require."""
+    try:
+        source = _find_version_source(sources, plans)
+        after = await services.project.preview(apply=source.edits)
+        extended = {service: _pin_copies(sources, after, service, plan, source) for service, plan in plans.items()}
+        affected = sorted(list_changed_services(sources.model, after) - plans.keys())
+        containers = await services.docker.list_services()
+        managed = {*plans, *(node.service for node in services.docker.project.nodes.values())}
+        managed |= {sidecar.service for service in managed for sidecar in list_sidecars(containers, service)}
+        others = [
+            service
+            for service in affected
+            if service in managed
+            or not (_is_one_shot(sources, service, containers) or _keeps_version(sources, after, service, source))
+        ]
+        _require_no_others([*others, *_list_unresolved_users(sources, source)], source)
+    except _PinsRequiredError as error:
+        return error.final, plans
+    return FinalEdits(source.edits, affected=tuple(affected)), extended
+
+
+def _find_version_source(sources: Sources, plans: Plans) -> _VersionSource:
+    edits: dict[FileEdit, None] = {}
+    variables: dict[str, str] = {}
+    for service, plan in plans.items():
+        for value in plan.image.values:
+            file = find_file(sources.files, service, *value.path)
+            node = file.find("services", service, *value.path)
+            text = file.get_source(node) if isinstance(node, ScalarNode) else ""
+            if found := next(_edit_variables(sources, text, value), None):
+                name, variables[name], edit = found
+                edits[edit] = None
+            elif node is not None and (new := value.substitute(text)):
+                edits[FileEdit(File(file.name), file.text, file.replace_source(node, new))] = None
+            else:
+                raise _PinsRequiredError(f"the version of {service} is not set in the project's own files")
+    return _VersionSource(tuple(edits), variables)
+
+
+def _edit_variables(sources: Sources, source: str, value: Value) -> Iterator[tuple[str, str, FileEdit]]:
+    """Yield the name, new value and edit of each variable in the source that holds the version."""
+    for name in _VARIABLE.findall(source):
+        pattern = re.compile(rf"""(?m)^\ufeff?[ \t]*(?:export[ \t]+)?{name}[ \t]*[=:][ \t]*["']?([^\s"'$#]+)""")
+        lines = [(path, text, line) for path, text in sources.env_files.items() for line in pattern.finditer(text)]
+        for path, text, line in lines[-1:]:
+            if new := value.substitute(line[1]):
+                yield name, new, FileEdit(File(path), text, text[: line.start(1)] + new + text[line.end(1) :])
+
+
+def _pin_copies(sources: Sources, after: Model, service: str, plan: ServicePlan, source: _VersionSource) -> ServicePlan:
+    """Pin the labels and variables that repeat the version, so that the final edits do not change the container."""
+    before, final = flatten_definition(sources.model, service), flatten_definition(after, service)
+    pinned = {value.key: value.new for value in plan.image.values}
+    keys = list_changed_keys(before | pinned, final)
+    if pinned.keys() & keys:
+        raise _PinsRequiredError(f"the version of {service} is not set in the project's own files")
+    editor, values = ServiceEditor(sources, service, plan.settings.environment_edits), []
+    for key in keys:
+        block, _, name = key.partition(".")
+        is_copy = block == "labels" or (block == "environment" and decode_setting(name) is None)
+        if not is_copy or not (before.get(key) and final.get(key)):
+            cause = f"changing {source.name} would also change {key} of {service}"
+            raise _PinsRequiredError(cause, f"leave {source.name} as it is, and {_KEEP_TAGS}")
+        try:
+            editor.set_entry(block, name, final[key])
+        except DriverError as error:
+            raise _PinsRequiredError(error.message, f"{error.remedy} before the upgrade, or {_KEEP_TAGS}") from None
+        values.append(Value((block, name), before[key], final[key]))
+    image = replace(plan.image, values=(*plan.image.values, *values), pins=(*plan.image.pins, *editor.edits))
+    return replace(plan, image=image)
+
+
+def _is_one_shot(sources: Sources, service: str, containers: Collection[Container]) -> bool:
+    """Whether it has run a job of its own to completion. A server that was stopped can also have the exit code 0."""
+    definition, own = sources.services.get(service, {}), [one for one in containers if one.service == service]
+    has_completed = bool(own) and all(one.status == "exited" and not one.exit_code for one in own)
+    is_server = definition.get("restart") in {"always", "unless-stopped"} or bool(definition.get("ports"))
+    is_awaited = any(
+        other.get("depends_on", {}).get(service, {}).get("condition") == "service_completed_successfully"
+        for other in sources.services.values()
+    )
+    has_job = is_awaited or any(definition.get(key) for key in ("command", "entrypoint", "build"))
+    return has_completed and has_job and not is_server
+
+
+def _keeps_version(sources: Sources, after: Model, service: str, source: _VersionSource) -> bool:
+    """Whether it has the version only in labels, or through `env_file: .env`. Any other use may select software."""
+    passed_on = {f"environment.{name}" for name in source.variables}
+    keys = list_changed_keys(flatten_definition(sources.model, service), flatten_definition(after, service))
+    return all(key in passed_on or key.startswith("labels.") for key in keys)
+
+
+def _list_unresolved_users(sources: Sources, source: _VersionSource) -> list[str]:
+    """Return the users of the version among the services of profiles that Compose cannot resolve."""
+    users: set[str] = set()
+    for file in sources.files:
+        for service, definition in (file.resolve("services") or {}).items():
+            if source.variables.keys() & _VARIABLE.findall(str(definition)):
+                users.add(service)
+        for edit in source.edits:
+            if edit.file == File(file.name):
+                users |= file.list_changed_services(edit.after)
+    return sorted(users - sources.services.keys())
+
+
+def _require_no_others(others: Sequence[str], source: _VersionSource) -> None:
+    if not others:
+        return
+    cause = f"changing {source.name} would also recreate {some(others)}"
+    if not source.variables:
+        raise _PinsRequiredError(cause)
+    assignments = " and ".join(f"{name}={value}" for name, value in source.variables.items())
+    raise _PinsRequiredError(
+        cause,
+        f"when you no longer need a rollback and want to upgrade {some(others)} too, set {assignments} first. Only "
+        "then put the variable back into the edited lines, because the old version cannot open the upgraded data",
+    )

@@ -1,0 +1,72 @@
+"""When an upgrade updates the variable that holds the version. Docker is real, and the engine is fake."""
+
+from __future__ import annotations
+
+import re
+
+from tests.compose.examples import FAKE, FAKE_NEW, FAKE_OLD, define_idle_service, start_fake_node, write_fake_node
+from tests.compose.projects import NAME, Project
+
+CHECK = ("check", NAME, "--to", FAKE_NEW, "--downtime")
+UPGRADE = ("upgrade", *CHECK[1:], "--watch")
+_SETUP = f"  setup:\n    image: {FAKE}:${{VERSION}}\n    entrypoint: ['true']\n"
+
+
+def test_labels_env_files_and_a_setup_job_do_not_keep_the_old_version(project: Project) -> None:
+    own = "    env_file: .env\n    labels:\n      version: v${VERSION}\n"
+    own += "    depends_on: {setup: {condition: service_completed_successfully}}\n"
+    start_fake_node(project, own + _SETUP + define_idle_service("app", "env_file: .env"))
+    files, text, app = project.record_files(), project.read(), project.inspect("app")["Id"]
+    project.adopt()
+
+    assert "app, setup" in project.run(*UPGRADE)
+
+    assert (project.read(), project.read(".env")) == (text, f"VERSION={FAKE_NEW}\n")
+    node = project.inspect("search")
+    assert (node["Config"]["Labels"]["version"], project.inspect("app")["Id"]) == (f"v{FAKE_NEW}", app)
+    project.compose("up", "-d")
+    assert project.inspect("search")["State"]["StartedAt"] == node["State"]["StartedAt"]
+    project.run("task", "rollback", NAME, "--yes", "--watch")
+    assert (project.list_versions(), project.record_files()) == ([FAKE_OLD], files)
+    project.assert_nothing_left()
+
+
+def test_a_variable_that_another_service_uses_stays(project: Project) -> None:
+    start_fake_node(project, define_idle_service("shipper", "environment: [TAG=$VERSION]"))
+    text, started = project.read(), project.inspect("shipper")["State"]["StartedAt"]
+    project.adopt()
+
+    printed = project.run(*UPGRADE, "--no-rehearse")
+
+    assert "changing VERSION would also recreate shipper" in printed
+    assert (project.read(), project.read(".env")) == (text.replace("${VERSION}", FAKE_NEW), f"VERSION={FAKE_OLD}\n")
+    project.assert_up_changes_nothing()
+    assert project.inspect("shipper")["State"]["StartedAt"] == started
+    node = project.inspect("search")["Id"]
+    for step in ({".env": re.findall(r"set (\S+) first", printed)[0]}, {"compose.yaml": text}):
+        project.write(step)
+        project.compose("up", "-d")
+        assert project.inspect("search")["Id"] == node
+
+
+def test_a_stopped_server_and_other_profiles_keep_the_variable(project: Project) -> None:
+    image = f"    image: {FAKE}:${{VERSION}}\n"
+    stopped = f"  stopped:\n{image}    restart: always\n    entrypoint: [sh, -c, 'trap exit TERM; sleep 9999 & wait']\n"
+    start_fake_node(project, f"{stopped}  optional:\n{image}    profiles: [extra]\n")
+    project.compose("stop", "stopped")
+    project.adopt()
+    assert "would also recreate optional, stopped" in project.run(*CHECK)
+    project.replace("    profiles:", "    env_file: missing.env\n    profiles:")
+    assert "would also recreate stopped, optional" in project.run(*CHECK)
+
+
+def test_a_variable_that_names_the_data_volume_stays(project: Project) -> None:
+    write_fake_node(project)
+    project.write({"compose.yaml": project.read() + "    name: data-${VERSION}\n"})
+    project.up()
+    project.adopt()
+
+    assert "would also change volumes.data of search" in project.run(*UPGRADE, "--no-rehearse")
+
+    assert project.read(".env") == f"VERSION={FAKE_OLD}\n"
+    project.assert_up_changes_nothing()
