@@ -6,7 +6,7 @@ import json
 from collections.abc import Mapping
 
 from tests.compose import images
-from tests.compose.examples import NEW, OLD, OPENSEARCH, THREE
+from tests.compose.examples import FAKE, NEW, OLD, OPENSEARCH, THREE
 from tests.compose.projects import Project
 from tests.engine.secured import ADMIN
 
@@ -57,6 +57,27 @@ _MEMBER = f"""\
     volumes:
       - NAME:/usr/share/elasticsearch/data
 """
+_FAKE_DEMO_MEMBER = f"""\
+  NAME:
+    image: {FAKE}:${{VERSION}}
+    environment:
+      node.name: NAME
+      network.host: NAME
+      discovery.seed_hosts: '{json.dumps(THREE)}'
+      cluster.initial_cluster_manager_nodes: '{json.dumps(THREE)}'
+      OPENSEARCH_INITIAL_ADMIN_PASSWORD: {ADMIN[1]}
+    volumes:
+      - /usr/share/opensearch/data
+"""
+
+
+def start_fake_demo_cluster(project: Project, version: str) -> None:
+    """Three fake nodes, each with the demo CA of this version."""
+    images.build_fake_engine(project.docker, f"opensearch:{version}")
+    members = "".join(_FAKE_DEMO_MEMBER.replace("NAME", name) for name in THREE)
+    project.write({"compose.yaml": f"services:\n{members}", ".env": f"VERSION={version}\n"})
+    project.nodes = THREE
+    project.up()
 
 
 def start_demo_security(project: Project) -> None:

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from shardlift.model.cluster import COMPOSE, COMPOSE_SSH, HERE, Cluster
 from shardlift.text.printed import command
 from shardlift.text.remedy import advise
 
 
-def advise_mount(container: str, path: str, copy: str, user: str = "1000:1000") -> str:
-    """Return how to move a directory out of a container, into the new directory `copy`.
+def advise_mount(
+    container: str, path: str, copy: str, user: str = "1000:1000", *, also: Sequence[tuple[str, str]] = ()
+) -> str:
+    """Return how to move a directory out of a container, into the new directory `copy`. `also`: more such pairs.
 
     `docker cp` does not keep the owner, even with `-a`. The default `user` is that of the vendors' images.
     """
@@ -17,7 +21,8 @@ def advise_mount(container: str, path: str, copy: str, user: str = "1000:1000") 
         *(copy, container, f"{container}:{path}/.", copy, user, copy),
     )
     volume = command("{}", f"{copy}:{path}")
-    return advise("run `{}`, add the volume `{}` to the service, and recreate the container", steps, volume)
+    rest = advise_mount(container, *also[0], user, also=also[1:]) if also else "and recreate the container"
+    return advise("run `{}`, add the volume `{}` to the service, ", steps, volume) + rest
 
 
 def advise_adoption(cluster: Cluster) -> str:

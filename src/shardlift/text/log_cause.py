@@ -24,6 +24,9 @@ _NOISE = re.compile(
     r"|Error: Could not create the Java|Error: A fatal exception|For complete error details|See logs for more"
     r"|ERROR: \w{1,20} (?:did not exit normally|died while starting|exited unexpectedly)|(?:output|error):$"
     r"|(?:Exception in thread \S{1,40} )?\w{3} \d\d, \d{4} [\d:]{7,8} [AP]M "
+    # tini if it is not process 1, and the entry scripts of the vendors' images
+    r"|\[WARN  tini |Zombie processes will not be|To fix the problem, use the -s option"
+    r"|Killing (?:opensearch|performance analyzer) process|Performance analyzer exited with code"
 )
 _EXCEPTION = re.compile(
     r'(?:Exception in thread "[^"]{0,200}" )?((?:[\w$]{1,80}\.){1,20}[\w$]{1,80}(?:: .*|$)|\w{1,80}Exception\[.*)'

@@ -14,8 +14,8 @@ install_demo_security() {
 
 # The agent of Performance Analyzer is a second JVM with the engine's paths on its command line.
 imitate_performance_analyzer() {
-    local paths="-Dopensearch.path.home=$OPENSEARCH_HOME -Dopensearch.path.conf=$OPENSEARCH_PATH_CONF"
-    exec -a "java $paths org.opensearch.performanceanalyzer.PerformanceAnalyzerApp" sleep infinity
+    python3 -IS -c 'import signal; signal.pause()' "-Dopensearch.path.home=$OPENSEARCH_HOME" \
+        "-Dopensearch.path.conf=$OPENSEARCH_PATH_CONF" org.opensearch.performanceanalyzer.PerformanceAnalyzerApp
 }
 
 case ${1:--} in

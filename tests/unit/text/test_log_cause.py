@@ -40,6 +40,21 @@ HARMLESS_TRACE = (
             "Error occurred during initialization of boot layer\njava.lang.module.FindException: Module nope not found",
             "java.lang.module.FindException: Module nope not found",
         ),
+        # Around the entry scripts of the vendors' images.
+        (
+            (
+                "[WARN  tini (7)] Tini is not running as PID 1\nZombie processes will not be re-parented to Tini\n"
+                "To fix the problem, use the -s option\nno password was given"
+            ),
+            "no password was given",
+        ),
+        (
+            (
+                "Unrecognized option: --foo\nKilling performance analyzer process 9\nOpenSearch exited with code 1\n"
+                "Performance analyzer exited with code 143"
+            ),
+            "Unrecognized option: --foo; OpenSearch exited with code 1",
+        ),
         # Wordings that no list has.
         (f"{HARMLESS_ERROR}\n{INFO}\nder Datenträger ist voll", "der Datenträger ist voll"),
         (

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import posixpath
 import re
+from collections.abc import Collection, Mapping
 
 from shardlift.hosts.compose.container import Container, is_below
+from shardlift.hosts.compose.demo_security import select_demo_files
 from shardlift.hosts.compose.findings import block, warn
 from shardlift.hosts.compose.project import Sources
 from shardlift.hosts.compose.services import Services
@@ -14,55 +16,76 @@ from shardlift.model.access import ComposeNode
 from shardlift.model.containers import advise_mount
 from shardlift.text.readable import some
 
-# OpenSearch's entrypoint writes these in each new container, together with the first one.
-_DEMO_FILES = re.compile(
-    r"config/(esnode\.pem|esnode-key\.pem|kirk\.pem|kirk-key\.pem|root-ca\.pem|opensearch\.yml"
-    r"|opensearch-security/internal_users\.yml)|plugins/opensearch-security/.*"
-)
+_LIST_KEYSTORE = 'test ! -e "$2" || "$1" list'
 
 
 async def check_node_files(
     services: Services, sources: Sources, node: ComposeNode, container: Container
 ) -> Finding | None:
     """Return a finding for certificates, word lists, plugins and keystore entries that no new container would have."""
-    output = await services.docker.run("docker", "diff", container.id, action=f"compare {node.service} with its image")
-    changed = set(re.findall(r"(?m)^[AC] (.*)$", output.decode(errors="replace")))
-    parents = {posixpath.dirname(path) for path in changed}
-    resolved = sources.services.get(node.service, {})
-    injected = {one.get("target") for kind in ("configs", "secrets") for one in resolved.get(kind, ())}
-    has_demo = f"{node.config}/esnode.pem" in changed or f"{node.config}/kirk.pem" in changed
-    lost = [
-        path
-        for path in sorted(changed - parents - injected - {node.config, f"{node.home}/plugins"})
-        if (is_below(path, node.config) or is_below(path, f"{node.home}/plugins"))
-        and container.find_mount(path) is None
-        and not (has_demo and _DEMO_FILES.fullmatch(posixpath.relpath(path, node.home)))
-    ]
-    for keystore in [path for path in lost if path.endswith(".keystore") and posixpath.dirname(path) == node.config]:
-        if not await _list_own_secrets(services, node, container, posixpath.basename(keystore).partition(".")[0]):
+    plugins, changed = f"{node.home}/plugins", await list_changed_files(services, sources, container)
+    lost = {path for path in changed if path.startswith((f"{node.config}/", f"{plugins}/"))}
+    lost -= await select_demo_files(services, node, container, lost)
+    if container.environment.get("ES_LOG_STYLE") == "file":  # each start overwrites it
+        lost.discard(f"{node.config}/log4j2.properties")
+    if (
+        f"{plugins}/.elasticsearch-plugins.yml.cache" in lost
+    ):  # each start installs what elasticsearch-plugins.yml lists
+        lost = {path for path in lost if not is_below(path, plugins)}
+    for engine in ("elasticsearch", "opensearch"):
+        keystore = f"{node.config}/{engine}.keystore"
+        if keystore in lost and not await _has_own_secrets(services, node, container, engine):
             lost.remove(keystore)
+    return report_lost_files(container, lost, plugins, {node.config: "config"}, node.user)
+
+
+async def list_changed_files(services: Services, sources: Sources, container: Container) -> set[str]:
+    """Return the paths that were added or changed in the container, without mounts and what Compose copies into it."""
+    action = f"compare {container.service} with its image"
+    output = await services.docker.run("docker", "diff", container.id, action=action)
+    changes = re.findall(r"(?m)^([ACD]) (.*)$", output.decode(errors="replace"))
+    parents = {posixpath.dirname(path) for _, path in changes}
+    resolved = sources.services.get(container.service, {})
+    injected = {one.get("target") for kind in ("configs", "secrets") for one in resolved.get(kind, ())}
+    return {path for kind, path in changes if kind != "D" and container.find_mount(path) is None} - parents - injected
+
+
+def report_lost_files(
+    container: Container, lost: Collection[str], plugins: str, directories: Mapping[str, str], user: str
+) -> Finding | None:
+    """Each lost path is below `plugins` or one of the `directories`, which map to a suffix for the name of a copy."""
     if not lost:
         return None
-    plugins = sorted({path.removeprefix(f"{node.home}/plugins/").partition("/")[0] for path in lost} - {""})
-    files = [posixpath.relpath(path, node.config) for path in lost if is_below(path, node.config)]
-    remedies = ["install the plugins in a Dockerfile with a version argument"] if plugins else []
-    remedies += [advise_mount(container.name, node.config, f"./{node.service}-config", node.user)] if files else []
-    return (warn if container.installs_at_startup else block)(
-        node.service,
-        "files that exist only in the container would be lost when it is recreated",
-        some([*(f"the plugin {name}" for name in plugins), *files]),
-        "; ".join(remedies),
-    )
+    names = sorted({posixpath.relpath(path, plugins).partition("/")[0] for path in lost if is_below(path, plugins)})
+    evidence, copies = [f"the plugin {name}" for name in names], []
+    for directory, suffix in directories.items():
+        if files := sorted(posixpath.relpath(path, directory) for path in lost if is_below(path, directory)):
+            evidence += files
+            copies.append((directory, f"./{container.service}-{suffix}"))
+    remedy = "install the plugins in a Dockerfile with a version argument"
+    if copies:
+        first = f"{remedy}. Before you apply that, " if names else ""
+        remedy = first + advise_mount(container.name, *copies[0], user, also=copies[1:])
+    reason = "files that exist only in the container would be lost when it is recreated"
+    return (warn if container.installs_at_startup else block)(container.service, reason, some(evidence), remedy)
 
 
-async def _list_own_secrets(services: Services, node: ComposeNode, container: Container, engine: str) -> set[str]:
-    """Return the keystore entries that a new container would not create by itself."""
+async def _has_own_secrets(services: Services, node: ComposeNode, container: Container, engine: str) -> bool:
+    """Return whether the keystore may have entries that a new container would lack."""
     if container.status != "running":
-        return set()
-    argv = ("docker", "exec", f"--user={node.user}", container.id, f"{node.home}/bin/{engine}-keystore", "list")
+        return False
+    # Before 8, Elasticsearch's entry script writes the keystore as root, and the engine reads it through group 0.
+    user = f"{node.user.partition(':')[0]}:0"
+    paths = f"{node.home}/bin/{engine}-keystore", f"{node.config}/{engine}.keystore"
+    argv = ("docker", "exec", f"--user={user}", container.id, "sh", "-c", _LIST_KEYSTORE, "sh", *paths)
     result = await services.docker.call(argv)
-    automatic = {"keystore.seed"}
-    if container.environment.keys() & {"ELASTIC_PASSWORD", "ELASTIC_PASSWORD_FILE"}:
-        automatic.add("bootstrap.password")
-    entries = set(re.findall(r"(?m)^[\w.-]+$", result.stdout.decode(errors="replace")))
-    return {"unreadable"} if result.code else entries - automatic
+    own = _parse_entries(result.stdout) - {"keystore.seed"}
+    if container.environment.get("ELASTIC_PASSWORD") or container.environment.get("ELASTIC_PASSWORD_FILE"):
+        own.discard("bootstrap.password")
+        if own:  # the entry script may have added that password to a keystore of the image
+            own -= _parse_entries(await services.images.run_script(container.image_id, _LIST_KEYSTORE, *paths))
+    return bool(result.code or own)
+
+
+def _parse_entries(output: bytes) -> set[str]:
+    return set(re.findall(r"(?m)^[\w.-]+$", output.decode(errors="replace")))

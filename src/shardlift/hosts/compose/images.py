@@ -32,6 +32,7 @@ class Images:
     def __init__(self, docker: Docker) -> None:
         self._docker = docker
         self._contents: dict[str, ImageContents] = {}
+        self._outputs: dict[tuple[object, ...], bytes] = {}
 
     def name_staged(self, service: str, version: str) -> str:
         """Return the name of a built image before the switch. Under its usual name, `up -d` would start it too soon."""
@@ -76,6 +77,14 @@ class Images:
         """Return a file as the image ships it."""
         result = await self._docker.call((*_RUN, image, "-c", 'cat -- "$1"', "sh", path))
         return None if result.code else result.stdout
+
+    async def run_script(self, image_id: str, script: str, *arguments: str, stdin: bytes = b"") -> bytes:
+        """Return the output of a script in a temporary container without a network or mounts. It runs only once."""
+        key = image_id, script, arguments, stdin
+        if key not in self._outputs:
+            argv = (*_RUN, "--interactive", image_id, "-c", script, "sh", *arguments)
+            self._outputs[key] = await self._docker.run(*argv, action=f"inspect the image {image_id[:19]}", stdin=stdin)
+        return self._outputs[key]
 
     async def require_old(self, name: str, image_id: str) -> None:
         """Raise DriverError unless exactly this image is present, or can be pulled again."""

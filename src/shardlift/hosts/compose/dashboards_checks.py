@@ -1,0 +1,77 @@
+"""Finds what Kibana or Dashboards would lose, or reject, in a new container. Changes nothing."""
+
+from __future__ import annotations
+
+import re
+
+from shardlift.errors import DriverError
+from shardlift.hosts.compose.container import Container
+from shardlift.hosts.compose.container_files import list_changed_files, report_lost_files
+from shardlift.hosts.compose.findings import block, warn
+from shardlift.hosts.compose.project import Sources
+from shardlift.hosts.compose.services import Services
+from shardlift.hosts.compose.settings_edits import parse_settings
+from shardlift.model import Finding, Version
+from shardlift.text.remedy import advise
+
+_KIBANA, _DASHBOARDS = "/usr/share/kibana", "/usr/share/opensearch-dashboards"
+_CONFIG_VARIABLES = {_KIBANA: "KBN_PATH_CONF", _DASHBOARDS: "OSD_PATH_CONF"}
+# The enrollment stores its CA in the data directory, and older versions their keystore. The rest is written again.
+_KEPT_DATA = (".keystore", ".crt", ".pem", ".key", ".p12")
+_REJECTS_SUPERUSER = 8
+_USER_OPTION = re.compile(r"--elasticsearch\.username[= ][\"']?([\w.@-]{1,100})")
+_VARIABLE = re.compile(r"\$\{(\w{1,100})(?::(\w{1,100}))?\}")
+
+
+async def check_dashboards_files(services: Services, sources: Sources, container: Container) -> Finding | None:
+    """Return a finding for settings (an enrollment, encryption keys), keystores, certificates and plugins."""
+    changed = await list_changed_files(services, sources, container)
+    for home in (_KIBANA, _DASHBOARDS):
+        config, data, plugins = _find_config(container, home), f"{home}/data", f"{home}/plugins"
+        lost = {path for path in changed if path.startswith((f"{config}/", f"{plugins}/"))}
+        lost |= {path for path in changed if path.startswith(f"{data}/") and path.endswith(_KEPT_DATA)}
+        settings = f"{config}/opensearch_dashboards.yml"
+        if settings in lost and await _is_rewritten_at_startup(services, container, settings):
+            lost.remove(settings)
+        if lost:
+            return report_lost_files(container, lost, plugins, {config: "config", data: "data"}, "1000:0")
+    return None
+
+
+async def check_dashboards_user(services: Services, container: Container, target: Version) -> Finding | None:
+    """Return a finding if Kibana connects as `elastic`, and the target exits with that user."""
+    if target.major < _REJECTS_SUPERUSER:
+        return None
+    environment, path = container.environment, f"{_find_config(container, _KIBANA)}/kibana.yml"
+    remedy = advise(
+        "set a password for the built-in user kibana_system, configure Kibana with that user and password, and run "
+        "`docker compose up -d`. If security is disabled, remove Kibana's user and password instead"
+    )
+    if option := _USER_OPTION.search(container.command):
+        user, place = option[1], "--elasticsearch.username"
+    elif user := environment.get("ELASTICSEARCH_USERNAME", ""):
+        place = "ELASTICSEARCH_USERNAME"
+    else:
+        content, place = await services.read_file(container, path) or b"", f"elasticsearch.username in {path}"
+        try:
+            user = parse_settings(content, "kibana.yml").get("elasticsearch.username", "")
+        except DriverError as error:
+            return warn(container.service, "Kibana's user is unknown", error.message, "if it is elastic, " + remedy)
+        user = _VARIABLE.sub(lambda found: environment.get(found[1], found[2] or ""), user)
+    if user.strip("\"'") != "elastic":
+        return None
+    reason = f"Kibana {target} does not start with the user elastic"
+    return block(container.service, reason, f"{place} is elastic", remedy)
+
+
+def _find_config(container: Container, home: str) -> str:
+    return container.environment.get(_CONFIG_VARIABLES[home], "").rstrip("/") or f"{home}/config"
+
+
+async def _is_rewritten_at_startup(services: Services, container: Container, path: str) -> bool:
+    """Return whether the file has only the changes with which the entry script disables the security plugin."""
+    if container.environment.get("DISABLE_SECURITY_DASHBOARDS_PLUGIN") != "true":
+        return False
+    default = await services.images.read_default(container.image_id, path) or b""
+    expected = re.sub(rb"(?m)^opensearch_security.*", b"", default).replace(b"https", b"http")
+    return (await services.read_file(container, path) or b"").split() == expected.split()
