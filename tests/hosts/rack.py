@@ -131,8 +131,8 @@ class Rack:
         """Run a shell script in the rack's namespaces."""
         subprocess.run(self._inside("sh", "-ec", script), check=True, timeout=_COMMAND_S)
 
-    def up(self, count: int) -> None:
-        """Boot the hosts, and wait until all of them answer."""
+    def up(self, count: int, system: Path | None = None) -> None:
+        """Boot the hosts, and wait until all of them answer. `system`: one of `systems.py` instead of Debian 12."""
         from tests.hosts import packages  # noqa: PLC0415  (slow to import, and other verbs do not need it)
 
         if not 1 <= count <= HOSTS_MAX:
@@ -141,7 +141,7 @@ class Rack:
             raise RuntimeError(f"{self.home} has hosts already, perhaps of a crash; remove them: {_COMMAND} down")
         with ThreadPoolExecutor() as threads:
             making = [threads.submit(make) for make in (packages.java, packages.debs, packages.plugins)]
-            system = base()
+            system = system or base()
             for one in making:
                 one.result()
         self.home.mkdir(parents=True, exist_ok=True)
@@ -363,7 +363,7 @@ def address(name: str) -> str:
 
 
 @contextmanager
-def temporary_rack(count: int) -> Iterator[Rack]:
+def temporary_rack(count: int, system: Path | None = None) -> Iterator[Rack]:
     """Boot hosts for this process, and put it on their network. All of it ends with this process, however that ends."""
     rack = Rack(Path(tempfile.mkdtemp(prefix="shardlift-hosts-")))
     # The guard removes the rack when its stdin closes. The kernel closes it even if this process is killed.
@@ -374,7 +374,7 @@ def temporary_rack(count: int) -> Iterator[Rack]:
     assert guard.stdin is not None
     try:
         with rack.membership():
-            rack.up(count)
+            rack.up(count, system)
             with rack.network():
                 yield rack
     finally:

@@ -147,6 +147,11 @@ LEDGER: dict[str, Tried | Untried] = {
         3, f"{_HOSTS}test_the_commands_of_the_page_show_why_an_engine_ended_and_start_it", but="Compose's logs"
     ),
     "compatibility.install_command": Tried(2, f"{_HOSTS}test_the_printed_lines_install_the_agent_and_its_right"),
+    "host_programs.advise_installation": Tried(
+        1,
+        "long/hosts/test_missing_programs.py::test_missing_programs_block_only_the_tasks_that_need_them",
+        but="dnf and yum",
+    ),
     "systemd.sh": Tried(1, f"{_AGENT}test_a_masked_and_a_missing_unit_are_named"),
     "next_start._password_found": Tried(2, _UNIT),
     "next_start.host_quiet": Tried(2, _UNIT),

@@ -84,6 +84,8 @@ async def read_readiness(ask: Ask, nodes: tuple[NodeSeen, ...], known: tuple[Tem
         optional(security_config_call(prefix or ""), parse_domains, wanted=prefix is not None),
     )
     realms = None if hosts is None else parse_realms(hosts)
+    # Every node has this setting, but `xpack.security.hide_settings` can remove any from the response.
+    reported = {host.node for host in hosts or () if "path.home" in host.settings}
     return Readiness(
         templates=known,
         deprecations=found,
@@ -96,6 +98,7 @@ async def read_readiness(ask: Ask, nodes: tuple[NodeSeen, ...], known: tuple[Tem
         nested_documents=bool(nested),
         containers=frozenset(containers),
         data_mounts=mounts or {},
+        unknown_settings=frozenset(node.name for node in nodes) - reported,
         authentication=realms if prefix is None else domains,
     )
 

@@ -62,6 +62,7 @@ async def prepare_task(context: ClusterContext, task: Task) -> None:
         operated=not isinstance(hosts, Provisioner),
         hosts=reports,
         reboots=task.policy.reboot,
+        downtime=task.policy.downtime,
     )
     if blocking := tuple(one for one in check_hosts(rule_input) if one.severity is Severity.BLOCK):
         remedies = join_remedies("; ", dict.fromkeys(one.remedy for one in blocking))

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from shardlift.model.finding import Finding
+from shardlift.model.host_programs import MissingPrograms
 from shardlift.model.image import EngineKind, Version
 from shardlift.model.observation import PluginSeen
 
@@ -141,6 +142,7 @@ class HostReport:
     package_lock: str = ""
     cannot_empty: tuple[str, str] | None = None
     cannot_restore: tuple[str, str] | None = None
+    missing_programs: MissingPrograms = field(default_factory=MissingPrograms)
     findings: tuple[Finding, ...] = ()
     diffs: tuple[str, ...] = ()
     publishes_port: bool = False

@@ -75,7 +75,8 @@ class Readiness:
     any, one for each shard. `date_formats`: those in each template, only on Elasticsearch 6. `nested_documents`: only
     known before OpenSearch 2.12. `containers`: the nodes that run in one. `data_mounts`: by node name; only read if
     there are containers. `endpoints`: the number of URLs through which Shardlift reaches the cluster. `authentication`:
-    the enabled authentication methods.
+    the enabled authentication methods. `unknown_settings`: the nodes that have not reported their settings, or that
+    hide their paths.
     """
 
     templates: tuple[TemplateSeen, ...] = ()
@@ -91,5 +92,6 @@ class Readiness:
     nested_documents: bool = False
     containers: frozenset[str] = frozenset()
     data_mounts: Mapping[str, tuple[DataMount, ...]] = field(default_factory=dict)
+    unknown_settings: frozenset[str] = frozenset()
     endpoints: int | None = None
     authentication: tuple[AuthenticationMethod, ...] | None = None

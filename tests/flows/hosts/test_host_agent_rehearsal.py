@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from shardlift.hosts.agent.systemd import pack_rehearsal_files
 from tests.support.hosts.agent_shell import AgentShell, agent_shell
 
 UNIT, DROP_IN = "units/opensearch.service", "units/opensearch.service.d/slow.conf"
@@ -122,3 +123,19 @@ def test_a_temporary_directory_that_only_the_start_script_sets_is_replaced_too(h
     host.write("jna/file", "")
     host.write(ENVIRONMENT, f'export OPENSEARCH_JAVA_OPTS="-Xmx1g -Djna.tmpdir={host.folder}/jna"\n')
     assert host.run(f"{HERE} ENVIRONMENT_DIRECTORIES=$HOST/default; temporary_directories") == f"{host.folder}/jna\n"
+
+
+@pytest.mark.parametrize(
+    ("overrides", "options"),
+    [
+        ({"a.size": "16mb", "a.size.max_headroom": "-1", "b": "$(id)"}, "-Ea.size=16mb -Ea.size.max_headroom=-1"),
+        ({}, ""),
+        (None, "-Enode.search.cache.size=1gb"),  # as from an earlier release
+    ],
+)
+def test_the_copy_gets_the_settings_that_shardlift_sends(
+    host: AgentShell, overrides: dict[str, str] | None, options: str
+) -> None:
+    host.write("config/opensearch.yml", "node.search.cache.size: 2tb\n")
+    host.write("rehearsal/replacements.tar", "").write_bytes(pack_rehearsal_files({}, overrides))
+    assert f'set -- "$@" {options}\n' in host.run(f"{HERE} data=/data folders=/data heap_mib=512; copied_node")

@@ -22,6 +22,9 @@ class RestrictedHost:
         self.version = version
         self.calls = []
 
+    async def run(self, _argv, **_options):
+        return Completed(0, b"absent\ttar\n", "")
+
     async def as_root(self, argv, **_options):
         if argv[0] != AGENT:
             raise DriverError("sudo on h1 refuses a command")
@@ -42,6 +45,7 @@ async def test_an_earlier_agent_starts_nodes_but_empties_none_until_it_is_update
     assert "shardlift host agent >shardlift-host && scp shardlift-host h1:" in refused.value.remedy
     assert host.calls == [["start", UNIT]]
     assert (await agent.inspect(UNIT)).cannot_empty
+    assert (await agent.inspect(UNIT)).missing_programs.names == ("tar",)
     host.version = f"digest\tof another build\nprotocol\t{PROTOCOL}\n"
     await agent.empty(KEY, UNIT)
     assert host.calls[-1] == ["empty", KEY, UNIT]

@@ -32,6 +32,7 @@ from shardlift.model import (
     VotingSeen,
 )
 from shardlift.model.authentication import AuthenticationMethod
+from shardlift.model.host_programs import MissingPrograms
 from shardlift.model.readiness import DataMount
 from shardlift.planning.rules.kept_files import kept_files_fit
 from shardlift.planning.rules.lists import BATCH_RULES, NODE_RULES, PLAN_RULES, check_batches, check_node, check_plan
@@ -72,6 +73,7 @@ BLOCKS: dict[str, RuleInput] = {
     "plugins_available": rule_input(
         nodes=tuple(member(name, plugins=(PluginSeen("analysis-icu", "2.19.4"),)) for name in NAMES), image_plugins=()
     ),
+    "host_programs_installed": rule_input(hosts={NAMES[0]: replace(HOST, missing_programs=MissingPrograms(("tar",)))}),
     "hosts_ready": rule_input(hosts={NAMES[0]: replace(HOST, offered=("2.19.4",))}),
     "node_can_start": rule_input(
         hosts={NAMES[0]: replace(HOST, keystore="password", password=replace(HOST.password, certain=True))}

@@ -134,6 +134,7 @@ def inspect(
             "edited": ", ".join(host["edited"]) or "nothing",
             "drop-ins": ", ".join(host["drop_ins"]) or "none",
             "extra plugins": ", ".join(host["extra_plugins"]) or "none",
+            "missing programs": ", ".join(host.get("missing_programs", ["unknown"])) or "none",  # of an older server
             "interferes": ", ".join(host["interferes"]) or "nothing",
             "clock": f"{host['ahead_s']:+} s offset from this machine" if host["ahead_s"] else "right",
         })  # fmt: skip

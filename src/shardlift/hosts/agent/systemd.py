@@ -25,8 +25,10 @@ from shardlift.hosts.agent.compatibility import (
 from shardlift.hosts.agent.last_start import TAIL_LINES, explain_copy, explain_log_tail, explain_unit_start
 from shardlift.hosts.agent.moves import MoveAgent
 from shardlift.hosts.agent.node import CAUSE, Answer, for_running, joined, number, with_tool_error
+from shardlift.hosts.agent.programs import MissingProgramsError, find_missing_programs
 from shardlift.hosts.protocol import Completed, Host, HostUnreachableError
 from shardlift.model import HostReport, Installed, Rehearsal
+from shardlift.model.host_programs import Purpose
 from shardlift.model.host_report import PasswordSource
 from shardlift.text.printed import printable
 from shardlift.text.remedy import advise
@@ -40,6 +42,7 @@ PARTS = """head files arguments unit configured_paths next_start systemd guard d
     installation packages deb rpm archive plugins keystore configuration restore_configuration restore install_job tidy
     moves spare settle kept kept_release running last_start metadata sandbox_environment rehearsal rollback_rehearsal
     ask sandbox main"""
+_OVERRIDES_FILE = ".shardlift-overrides"  # as in shell/sandbox_environment.sh
 _NOTE_LINE_MAX = 2000  # as in shell/guard.sh
 _SECONDS = {"us": 1e-6, "ms": 1e-3, "s": 1, "min": 60, "h": 3600, "d": 86_400, "w": 604_800}
 
@@ -118,11 +121,28 @@ class HostAgent(MoveAgent):
 
     async def inspect(self, unit: str) -> HostReport:
         """Return what an upgrade would meet. Refreshes the host's package index, and changes nothing else."""
-        return self._with_limits(_report(Answer(await self._call("inspect", unit, timeout_s=300)), unit))
+        return await self._read_report("inspect", unit, timeout_s=300)
 
     async def startable(self, unit: str) -> HostReport:
         """Return only what the next start would meet. Asks no package source, and changes nothing."""
-        return self._with_limits(_report(Answer(await self._call("startable", unit)), unit))
+        return await self._read_report("startable", unit, timeout_s=60)
+
+    async def _read_report(self, verb: str, unit: str, *, timeout_s: float) -> HostReport:
+        try:
+            report = _report(Answer(await self._call(verb, unit, timeout_s=timeout_s)), unit)
+        except HostUnreachableError:
+            raise
+        except DriverError:  # without its basic programs, the agent reports a wrong cause
+            await self.require_programs(Purpose.BASIC)
+            raise
+        missing = await find_missing_programs(self, report.installed.kind)
+        return self._with_limits(replace(report, missing_programs=missing))
+
+    async def require_programs(self, purposes: Purpose, kind: str = "") -> None:
+        """Raise MissingProgramsError unless the host has the programs for this work and this installation type."""
+        missing = await find_missing_programs(self, kind)
+        if missing.select(purposes):
+            raise MissingProgramsError(self.host.name, missing, purposes)
 
     def _with_limits(self, report: HostReport) -> HostReport:
         protocol, purpose = REQUIREMENTS["empty"]
@@ -167,21 +187,31 @@ class HostAgent(MoveAgent):
         return await self._read("packaged", unit, package, version, name)
 
     async def rehearse(
-        self, unit: str, package: str, version: str, files: Mapping[str, bytes], *, metadata: bool = True
+        self,
+        unit: str,
+        package: str,
+        version: str,
+        files: Mapping[str, bytes],
+        *,
+        metadata: bool = True,
+        overrides: Mapping[str, str] | None = None,
     ) -> Rehearsal:
         """Start a copy of the node with the staged or the installed version, and end it. `files` replace its own.
 
         `metadata`: it gets a fresh copy of the node's metadata. Otherwise its data folders are empty.
+        `overrides`: settings for the copy only. If they are None, or the agent is older, it limits the caches itself.
         """
         words = ("rehearse", unit, package, version, "yes" if metadata else "no")
-        return await self._rehearse(words, archive_of(files))
+        return await self._rehearse(words, files, overrides)
 
-    async def rehearse_rollback(self, key: str, unit: str) -> Rehearsal:
+    async def rehearse_rollback(self, key: str, unit: str, overrides: Mapping[str, str] | None = None) -> Rehearsal:
         """Like `rehearse`, with the release, the configuration and the metadata in the rollback data of this key."""
-        return await self._rehearse(("rehearse-rollback", key, unit), b"")
+        return await self._rehearse(("rehearse-rollback", key, unit), {}, overrides)
 
-    async def _rehearse(self, words: Sequence[str], stdin: bytes) -> Rehearsal:
-        answer = Answer(await self._call(*words, stdin=stdin, timeout_s=_REHEARSED_S))
+    async def _rehearse(
+        self, words: Sequence[str], files: Mapping[str, bytes], overrides: Mapping[str, str] | None
+    ) -> Rehearsal:
+        answer = Answer(await self._call(*words, stdin=pack_rehearsal_files(files, overrides), timeout_s=_REHEARSED_S))
         return Rehearsal(
             starts={"yes": True, "no": False}.get(answer.text("starts")),
             cause=explain_copy(answer),
@@ -345,6 +375,14 @@ def _plain(line: str) -> str:
     if len(text) > _NOTE_LINE_MAX:
         return f"(truncated) {text[: _NOTE_LINE_MAX // 2]}..."
     return text.rstrip("\\ ")
+
+
+def pack_rehearsal_files(files: Mapping[str, bytes], overrides: Mapping[str, str] | None) -> bytes:
+    """Return the input of a rehearsal. An earlier agent takes the overrides for a file that no engine reads."""
+    if overrides is None:
+        return archive_of(files)
+    lines = "".join(f"{name}={value}\n" for name, value in overrides.items())
+    return archive_of({**files, _OVERRIDES_FILE: lines.encode()})
 
 
 def archive_of(files: Mapping[str, bytes], mode: int = 0o600) -> bytes:

@@ -18,6 +18,7 @@ from shardlift.hosts.moving.move import Files, Move, at, called_hosts, files_of,
 from shardlift.hosts.protocol import Foreseen, HostUnreachableError, Machines
 from shardlift.hosts.ssh.units import Units
 from shardlift.model import Access, Finding, ForcedZones, InstanceType, NewHost, Node, Severity
+from shardlift.model.host_programs import Purpose
 from shardlift.model.installed_version import advise_reinstall_or_upgrade
 from shardlift.system.deadlines import Deadline
 from shardlift.text.remedy import advise, join_remedies
@@ -60,6 +61,8 @@ class RemoteHosts(Units, Machines):
                 f"{node.name} cannot move: it runs {release.version}, and {version} is installed on its host",
                 remedy=advise_reinstall_or_upgrade(node.cluster_id, release.engine, release.version, version),
             )
+        await self.agent(model).require_programs(Purpose.MOVE_OUT, installed.kind)
+        await self.agent_of(host).require_programs(Purpose.MOVE_IN | Purpose.INSTALL)
         (folder, *_) = await self.agent(model).data_folders(unit)
         found = await self.agent_of(host).survey(model.address, folder)  # once: people wait for the answer
         for address in (host, model.address):
@@ -120,7 +123,7 @@ class RemoteHosts(Units, Machines):
         with doing(node.name, f"installing {release.version} on {host.name}"):
             await move.settle(key)
         with doing(node.name, f"starting a copy of {node.name} on {host.name}"):
-            rehearsal = await self.agent(at(node, host.address)).rehearse(
+            rehearsal = await self.make_rehearser(at(node, host.address)).rehearse(
                 self.unit(node), str(release.engine), str(release.version), {}, metadata=False
             )
         served = {int(address.rpartition(":")[2]): certificate for address, certificate in rehearsal.served}

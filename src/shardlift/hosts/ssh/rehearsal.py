@@ -2,18 +2,53 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Mapping
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import Protocol
 
+from shardlift.errors import DriverError
 from shardlift.hosts.agent.systemd import HostAgent
+from shardlift.hosts.configuration.yaml_settings import SettingsFile
+from shardlift.hosts.protocol import HostUnreachableError
 from shardlift.model import Image, Rehearsal
+from shardlift.releases.node_storage import limit_caches
 
 
 class Rehearser(Protocol):
     async def rehearse(
         self, unit: str, package: str, version: str, files: Mapping[str, bytes], *, metadata: bool = True
     ) -> Rehearsal: ...
+
+
+@dataclass(frozen=True, slots=True)
+class UnitRehearser:
+    """The `Rehearser` of a systemd unit. `roles`: those that the node has reported."""
+
+    agent: HostAgent
+    settings_file: str
+    roles: tuple[str, ...]
+
+    async def rehearse(
+        self, unit: str, package: str, version: str, files: Mapping[str, bytes], *, metadata: bool = True
+    ) -> Rehearsal:
+        overrides = await self.find_overrides(unit, files)
+        return await self.agent.rehearse(unit, package, version, files, metadata=metadata, overrides=overrides)
+
+    async def find_overrides(self, unit: str, files: Mapping[str, bytes]) -> dict[str, str] | None:
+        """Return the settings that only the copy gets. None if its file is unreadable, which a rollback can repair."""
+        try:
+            content = files.get(self.settings_file) or await self.agent.read(unit, self.settings_file)
+            if content is None:
+                return None
+            parsed = await asyncio.to_thread(SettingsFile, content, self.settings_file)
+        except HostUnreachableError:
+            raise
+        except DriverError:
+            return None
+        settings = {name: ",".join(setting.words) for name, setting in parsed.settings.items()}
+        configured = settings.get("node.roles", "")
+        return limit_caches(settings, self.roles if "${" in configured else configured.replace(",", " ").split())
 
 
 async def rehearsed(
@@ -46,13 +81,13 @@ async def rehearsed(
     return ended
 
 
-async def rehearse_saved_release(agent: HostAgent, unit: str, key: str) -> Rehearsal:
+async def rehearse_saved_release(rehearser: UnitRehearser, unit: str, key: str) -> Rehearsal:
     """Start a copy of the node from its rollback data. A failure counts only if the sandbox cannot be its cause."""
-    result = await agent.rehearse_rollback(key, unit)
+    result = await rehearser.agent.rehearse_rollback(key, unit, await rehearser.find_overrides(unit, {}))
     if result.starts is not False or result.tls_failed:
         return result
-    installed = await agent.installed(unit)
-    current = await agent.rehearse(unit, installed.package, installed.version, {})
+    installed = await rehearser.agent.installed(unit)
+    current = await rehearser.rehearse(unit, installed.package, installed.version, {})
     if current.starts or current.tls_failed:
         return result
     return replace(

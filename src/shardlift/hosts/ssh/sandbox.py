@@ -9,11 +9,13 @@ from dataclasses import dataclass, field
 from shardlift.errors import DriverError
 from shardlift.hosts.agent.last_start import explain_copy
 from shardlift.hosts.agent.node import Answer
+from shardlift.hosts.agent.programs import MissingProgramsError
 from shardlift.hosts.agent.systemd import HostAgent, archive_of
 from shardlift.hosts.protocol import Sandbox
 from shardlift.hosts.sandbox_protocol import exchange_requests, select_query_settings
 from shardlift.model import Image
 from shardlift.model.comparison import Reply, Request, Room
+from shardlift.model.host_programs import Purpose
 
 _STARTED_S = 900.0  # the agent unpacks a package, and gives up after 600 s
 
@@ -38,7 +40,12 @@ class UnitSandbox(Sandbox):
         whole, free = (int(one or 0) * 1024 for one in seen.row("disk_kib", 2))
         memory = int(seen.text("memory_kib") or 0) * 1024
         beside = bool(seen.text("beside_data"))
-        return Room(seen.text("cause"), seen.text("installed"), memory, free, whole, beside, seen.texts("repository"))
+        cause = seen.text("cause")
+        try:
+            await self._agent.require_programs(Purpose.REHEARSAL, seen.text("kind"))
+        except MissingProgramsError as error:
+            cause = error.explanation.removeprefix(f"{self._agent.host.name}: ")
+        return Room(cause, seen.text("installed"), memory, free, whole, beside, seen.texts("repository"))
 
     async def bring(self, image: Image) -> None:
         seen = self._seen or await self._agent.ask("sandbox-room", self._unit)

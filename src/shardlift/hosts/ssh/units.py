@@ -18,6 +18,7 @@ from shardlift.hosts.agent.compatibility import OutdatedAgentError
 from shardlift.hosts.agent.driver import LOOK_S, summarize_changes
 from shardlift.hosts.agent.keeper import AgentKeeper, rollback_key
 from shardlift.hosts.agent.node import Answer, UnitState, now_s
+from shardlift.hosts.agent.programs import MissingProgramsError
 from shardlift.hosts.agent.systemd import PART_BYTES, HostAgent, JobState
 from shardlift.hosts.at_once import on_each
 from shardlift.hosts.configuration.change import Change
@@ -25,12 +26,13 @@ from shardlift.hosts.configuration.jvm_options import LOGGING, OPTIONS, with_def
 from shardlift.hosts.configuration.translate import Release, translate_settings
 from shardlift.hosts.moving.transport_certificates import transport_certificates
 from shardlift.hosts.protocol import CannotRevertError, HostUnreachableError, ProcessSeen, Restored, Revertible, Sandbox
-from shardlift.hosts.ssh.rehearsal import rehearse_saved_release, rehearsed
+from shardlift.hosts.ssh.rehearsal import UnitRehearser, rehearse_saved_release, rehearsed
 from shardlift.hosts.ssh.sandbox import UnitSandbox
 from shardlift.images.archive import digest, is_gzip
 from shardlift.images.catalogue import Catalogue
 from shardlift.images.store import ImageStore
 from shardlift.model import EngineKind, HostReport, Image, Installed, Node, Rehearsal, Version
+from shardlift.model.host_programs import Purpose
 from shardlift.system.deadlines import Deadline
 from shardlift.text.remedy import advise
 
@@ -82,6 +84,8 @@ class Units(AgentKeeper, Revertible):
                 return report
             if report.installed.package != rehearse.engine:  # it would fetch the wrong package; the check blocks
                 return report
+            if report.missing_programs.select(Purpose.INSTALL):  # the check blocks
+                return report
             async with turns[node.address]:
                 with doing(node.name, f"rehearsing the start with {rehearse.reference}") as activity:
                     rehearsal = await self._rehearse(node, report, rehearse)
@@ -108,7 +112,7 @@ class Units(AgentKeeper, Revertible):
                 return None
             with doing(node.name, f"rehearsing the start with {package}:{version}, which is no longer installed"):
                 await self.stage(node, installed.kind, package, version)
-                result = await agent.rehearse(unit, package, version, {})
+                result = await self.make_rehearser(node).rehearse(unit, package, version, {})
         except HostUnreachableError:
             raise
         except DriverError as error:
@@ -125,6 +129,8 @@ class Units(AgentKeeper, Revertible):
                 with doing(node.name, "checking the requirements for its next start"):
                     report = await agent.startable(self.unit(node))
                     own = await agent.read(self.unit(node), *self.settings_files(node)) if report.certificates else None
+            except MissingProgramsError as error:
+                return HostReport(unasked=error.message, missing_programs=error.missing)
             except DriverError as error:
                 return HostReport(
                     unasked=error.explanation,
@@ -146,7 +152,7 @@ class Units(AgentKeeper, Revertible):
             return Rehearsal(starts=False, cause=error.explanation)
         files = {name: change.content for name, change in changes.items()}
         present = None if self._is_replaced(node, report.installed) else report.installed.version
-        ended = await rehearsed(self.agent(node), self.unit(node), present, image, files)
+        ended = await rehearsed(self.make_rehearser(node), self.unit(node), present, image, files)
         links = (
             f"{name} is a symbolic link, and will be replaced by an edited copy"
             for name in report.linked
@@ -157,6 +163,9 @@ class Units(AgentKeeper, Revertible):
             changes=(*(note for change in changes.values() for note in change.notes), *links),
             diffs=tuple(change.diff for change in changes.values() if change.diff),
         )
+
+    def make_rehearser(self, node: Node) -> UnitRehearser:
+        return UnitRehearser(self.agent(node), *self.settings_files(node), node.roles)
 
     def sandbox(self, node: Node, *, key: str) -> Sandbox:
         async def bring(image: Image, kind: str, edited: Collection[str]) -> dict[str, bytes]:
@@ -207,8 +216,17 @@ class Units(AgentKeeper, Revertible):
 
         Packages come from the host's own source, or else from here.
         """
-        hosts = [node for node in self._hosts.values() if not self._has(node, image)]
-        await on_each(hosts, partial(self._bring, image))
+
+        async def bring(node: Node) -> None:
+            try:
+                await self._bring(image, node)
+            except HostUnreachableError:
+                raise
+            except DriverError:  # this runs before the check of the hosts, and a missing program is the better cause
+                await self.agent(node).require_programs(Purpose.INSTALL, self._kinds.get(node.name, ""))
+                raise
+
+        await on_each([node for node in self._hosts.values() if not self._has(node, image)], bring)
 
     async def _bring(self, image: Image, node: Node) -> None:
         package, version, unit = str(image.engine), str(image.version), self.unit(node)
@@ -430,6 +448,7 @@ class Units(AgentKeeper, Revertible):
         return f"{package}:{version}"
 
     async def prepare_return(self, node: Node, image: Image, *, upgrade: str) -> None:
+        await self.agent(node).require_programs(Purpose.INSTALL)
         await self.agent(node).require_revertible(upgrade, self.unit(node))
         await self._prepare_restore(node, str(image.engine), str(image.version), upgrade)
 
@@ -446,7 +465,9 @@ class Units(AgentKeeper, Revertible):
         async with self._turns[node.address]:
             try:
                 with doing(node.name, "rehearsing the rollback"):
-                    return await rehearse_saved_release(self.agent(node), self.unit(node), rollback_key(key, node))
+                    return await rehearse_saved_release(
+                        self.make_rehearser(node), self.unit(node), rollback_key(key, node)
+                    )
             finally:
                 with suppress(DriverError):
                     await self.agent_of(node.address).tidy("no-task")
@@ -470,6 +491,10 @@ class Units(AgentKeeper, Revertible):
                 await self.stage(node, kind, package, version)
                 if (await keep()).rows("lacks"):
                     raise DriverError(f"{package}:{version} has disappeared from {node.name}", remedy="retry")
+
+    async def verify_kept(self, node: Node, *, key: str) -> Version | None:
+        await self.agent(node).require_programs(Purpose.ROLLBACK)
+        return await super().verify_kept(node, key=key)
 
     async def return_to_kept(self, node: Node, *, key: str, attempt: str) -> None:
         async with self._turns[node.address]:

@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 
-from shardlift.model import Finding, NodeSeen, TaskKind, free_at_low, thresholds_enabled
+from shardlift.model import Finding, NodeSeen, Observation, Readiness, TaskKind, free_at_low, thresholds_enabled
 from shardlift.model.disk import free_at_flood_stage, free_at_high
 from shardlift.planning.rules.backups import snapshot_needed, snapshot_option
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
+from shardlift.releases.node_storage import find_external_storage
 from shardlift.text.readable import release_name, size, some
 from shardlift.text.remedy import advise
 
@@ -46,8 +47,9 @@ def way_back_exists(rule_input: RuleInput) -> Iterator[Finding]:
 
     All nodes change at the same time, so no old node is left if the new version fails. Rollback data cannot be saved if
     you or your script do the work on the hosts, if the nodes run different images, if a file system does not support
-    hard links, or if a host cannot get the old package. The rule then warns that no rollback is available, and blocks
-    until every index is in a snapshot. `--snapshot` takes one first.
+    hard links, if a host cannot get the old package, or if a node uses a remote store or `path.shared_data`. The rule
+    then warns that no rollback is available, and blocks until every index is in a snapshot. `--snapshot` takes one
+    first.
     """
     if rule_input.keeps or not rule_input.waiting:
         return
@@ -64,6 +66,14 @@ def way_back_exists(rule_input: RuleInput) -> Iterator[Finding]:
             causes = [f"{name}: {problem}" for name, problem in (rule_input.keep_problems or {}).items()][:1]
             evidence = "; ".join(filter(None, (one.evidence, *causes)))
             yield replace(one, reason=f"this upgrade cannot be rolled back, and {one.reason}", evidence=evidence)
+
+
+def find_storage_problems(seen: Observation) -> dict[str, str]:
+    """Return why a node's effective settings rule out rollback data, by node name, for any installation type."""
+    ready = seen.readiness or Readiness(unknown_settings=frozenset(seen.members))
+    unknown = "GET _nodes/settings does not show the node's paths, so it may store data outside its data paths"
+    problems = dict.fromkeys(sorted(ready.unknown_settings), unknown)
+    return problems | {host.node: cause for host in ready.hosts if (cause := find_external_storage(host.settings))}
 
 
 def _obstacles(rule_input: RuleInput) -> Iterator[tuple[str, str, str]]:

@@ -200,6 +200,7 @@ class HostDocument(Document):
     keystore: str = Field(description="none, plain, password or unknown")
     interferes: list[str] = Field(description="Units and cron files that could change the host during an upgrade")
     ahead_s: int = Field(description="Seconds by which the host's clock is ahead of Shardlift's")
+    missing_programs: list[str] = read_from("missing_programs.names", "Programs that tasks need and the host lacks")
 
     @field_validator("extra_plugins", mode="before")
     @classmethod

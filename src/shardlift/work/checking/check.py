@@ -28,6 +28,7 @@ from shardlift.model import (
 from shardlift.model.requests import Intent
 from shardlift.planning.advice.blocked_copies import not_asked_finding, refused_findings
 from shardlift.planning.plan.dry_run import plan_and_forecast
+from shardlift.planning.rules.kept_files import find_storage_problems
 from shardlift.planning.rules.rule_input import RuleInput
 from shardlift.store.store import require_free
 from shardlift.system.clock import Clock
@@ -137,14 +138,15 @@ async def _planned(
 
 
 async def _keep_problems(hosts: Hosts, rule_input: RuleInput, intent: Intent) -> Mapping[str, str] | None:
-    """Return `RuleInput.keep_problems`. Hosts that Shardlift asks later have none so far."""
+    """Return `RuleInput.keep_problems`. If Shardlift queries the hosts later, only the settings count so far."""
     wanted = intent.policy.downtime and intent.kind is TaskKind.UPGRADING and not intent.policy.operated
     if not (wanted and isinstance(hosts, Keeper)):
         return None
+    storage = find_storage_problems(rule_input.seen)
     if rule_input.hosts_later:
-        return {}
+        return storage
     replaced = {name: "; ".join(host.cannot_restore) for name, host in rule_input.hosts.items() if host.cannot_restore}
-    return {**replaced, **await hosts.keep_problems(rule_input.cluster.nodes)}
+    return {**replaced, **await hosts.keep_problems(rule_input.cluster.nodes), **storage}
 
 
 def _file_changes(diffs: Mapping[str, tuple[str, ...]]) -> tuple[FileChange, ...]:

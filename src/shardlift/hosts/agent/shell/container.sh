@@ -105,8 +105,6 @@ list_image() { tar --ignore-zeros --exclude='*/layer.tar' --to-command="$LIST_BL
 
 # --- the sandbox
 
-available_kib() { awk '/^MemAvailable/ { print $2 }' /proc/meminfo; }
-
 supervise() { # SECONDS MIB. The copy of the node shares this process namespace.
     : >"$HEARTBEAT"
     while test $(($(date +%s) - $(stat -c %Y "$HEARTBEAT"))) -lt "$1" &&
@@ -118,6 +116,7 @@ supervise() { # SECONDS MIB. The copy of the node shares this process namespace.
 fill_sandbox() { # yes|no BELOW
     local saved="$KEPT/$key/release/$unit/config.tar"
     folders=$DATA metadata_below=$2 metadata_bytes=0
+    test "$1" = no || problem=$(check_free_memory) || fail "$problem" "free some memory, then try again"
     if test -n "$CONFIG"; then
         find "$REHEARSAL/config" -mindepth 1 -delete
         tar -C "$CONFIG" --ignore-failed-read -cf - . 2>/dev/null | tar -C "$REHEARSAL/config" --no-overwrite-dir -xf - ||

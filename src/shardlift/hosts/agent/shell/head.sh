@@ -1,6 +1,6 @@
 #!/bin/sh
 # Shardlift's host agent: everything that Shardlift may do as root on the host of an engine. `shardlift host sudoers`
-# shows how to install it. It needs only what each server with apt or dnf has. Answers are lines of name and values,
+# shows how to install it. `shardlift cluster inspect` lists missing programs. Answers are lines of name and values,
 # separated by tabs. An error is one sentence on stderr after `shardlift-host:`, and what to do after `remedy:`. You can
 # repeat every verb. Exit codes: 0 done, 1 failed, 2 wrong arguments, 3 no such file.
 #
@@ -19,6 +19,7 @@
 #     rehearse UNIT PACKAGE VERSION yes|no  start a copy of the node, in a sandbox without network, and say whether it starts;
 #                                           yes: with a copy of its metadata, no: with empty data folders;
 #                                           standard input is a tar archive of configuration files for the copy.
+#                                           Its file .shardlift-overrides has settings for the copy, as NAME=VALUE.
 #                                           A start counts for a day, while nothing changes: /run has a digest for that
 #     sandbox-room UNIT                     memory, disk and repositories that the sandbox of a comparison would have
 #     sandbox-start KEY UNIT PACKAGE VERSION MIB SECONDS yes|no FREE

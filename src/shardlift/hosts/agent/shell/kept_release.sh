@@ -21,6 +21,7 @@ present_release() { # set package and version
 }
 
 need_known_data() { # All that the node stores must be in the folders that get a tree.
+    # Shardlift decides this from the effective settings (releases/node_storage.py), but its earlier releases do not.
     ! as_engine grep -qsE '^[^#]*(shared_data|remote_store)' "$conf/$product.yml" ||
         fail "$unit also stores indices outside its data directories: it has path.shared_data or a remote store" "use a snapshot instead"
     proven_data_paths | grep -q . || fail "the data paths of $unit are unknown, because it has no node.lock open" "start the node"

@@ -36,7 +36,7 @@ last_start() {
     put restarts "$(show NRestarts)"
     put start_timeout "$(show TimeoutStartUSec)"
     started=$(show InactiveExitTimestamp)
-    put started_at_s "$(test -z "$started" || date -d "$started" +%s)"
+    put started_at_s "$(test -z "$started" || parse_time "$started")"
     timeout 10 journalctl --sync 2>/dev/null
     # -u would miss why systemd could not set up a process: that process logs it, and exits before journald sees its unit.
     journalctl --no-pager --boot --all -o json --output-fields=$JOURNAL_FIELDS -n $JOURNAL_ENTRIES \

@@ -78,6 +78,14 @@ data_copy_content() { # print all names and digests
     as_engine find . -type f -exec sha256sum {} + | sort
 }
 
+available_kib() { awk '/^MemAvailable/ { print $2 }' /proc/meminfo; }
+
+check_free_memory() { # print the problem and fail if a copy would take memory that the running node needs
+    test "$(available_kib)" -le $((REHEARSAL_MIB * 3072)) || return 0
+    echo "a rehearsal needs $((REHEARSAL_MIB * 3)) MiB of free memory"
+    return 1
+}
+
 copied_heap_mib() { # for this metadata, as far as the host has memory to spare
     set -- $((REHEARSAL_MIB + metadata_bytes * HEAP_PER_METADATA / 1048576)) $(($(available_kib) / 3072))
     test "$1" -le "$2" || set -- "$2"

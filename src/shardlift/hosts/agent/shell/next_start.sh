@@ -50,7 +50,7 @@ is_plain_start() { # whether the unit starts as the vendors' do: nothing could b
 
 edited_since_start() { # no start has tried these files yet
     started=$(show ExecMainStartTimestamp)
-    test -n "$started" && started=$(date -d "$started" +%s) || return 0
+    test -n "$started" && started=$(parse_time "$started") || return 0
     # The start has only whole seconds. An engine writes its keystore while it starts.
     # shellcheck disable=SC2046 # several files
     as_engine find -L "$conf" $(show FragmentPath) $(show DropInPaths) $(environment_files) -type f \

@@ -21,8 +21,6 @@ rehearsed() { # yes|no|unknown CAUSE: the answer
     exit 0
 }
 
-available_kib() { awk '/^MemAvailable/ { print $2 }' /proc/meminfo; }
-
 rehearsal_possible() { # FOLDER: on the disk of its files
     for tool in flock ip nsenter openssl setpriv ss; do
         command -v $tool >/dev/null || rehearsed unknown "$tool is not installed on this host"
@@ -30,8 +28,7 @@ rehearsal_possible() { # FOLDER: on the disk of its files
     for folder in "$home" "$conf" $folders; do
         case $folder in *[!A-Za-z0-9/_.@-]*) rehearsed unknown "the paths of $unit contain unusual characters" ;; esac
     done
-    test "$(available_kib)" -gt $((REHEARSAL_MIB * 3072)) ||
-        rehearsed unknown "a rehearsal needs $((REHEARSAL_MIB * 3)) MiB of free memory"
+    problem=$(check_free_memory) || rehearsed unknown "$problem"
     ! findmnt -no OPTIONS -T "$1" | grep -q noexec || rehearsed unknown "the disk at $STATE does not allow executing programs"
 }
 
@@ -284,7 +281,7 @@ $(check_sandbox)
     grep -q '^[^#]*single-node' $conf/$product.yml || set -- "\$@" "-E\$first=rehearsal"
     # Or Elasticsearch would make its own certificates in an empty data folder, and hide that the node has none.
     test ! -d $home/lib/cli-launcher || set -- "\$@" -Expack.security.autoconfiguration.enabled=false
-    set -- "\$@" $(small_cache)
+    set -- "\$@" $(print_overrides)
     $(close_configuration)
     $home/bin/$product "\$@" <"\$secret"
     echo "node ended with \$?"

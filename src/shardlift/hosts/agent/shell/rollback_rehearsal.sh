@@ -10,7 +10,7 @@ rehearse_rollback() {
 
 lay_out_rollback() { # like `lay_out_copy`
     local saved="$REHEARSAL/saved" step
-    mkdir "$REHEARSAL/config" && : >"$REHEARSAL/replacements.tar"
+    mkdir "$REHEARSAL/config" && cat >"$REHEARSAL/replacements.tar"
     installation unpack "$REHEARSAL/new"
     copy_configuration || rehearsed unknown "the user $user cannot copy $conf"
     unpack_saved_configuration "$saved"

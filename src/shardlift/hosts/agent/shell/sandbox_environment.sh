@@ -12,6 +12,15 @@ export ${prefix}_JAVA_OPTS="\$(printf %s "\${${prefix}_JAVA_OPTS-}" | sed 's/$ou
 END
 }
 
+print_overrides() { # as options of the engine. Earlier releases of Shardlift send none, and rely on `small_cache`.
+    local overrides
+    if overrides=$(tar -xOf "$REHEARSAL/replacements.tar" .shardlift-overrides 2>/dev/null); then
+        printf '%s\n' "$overrides" | sed -nE 's/^[a-z_.]+=[a-z0-9-]+$/-E&/p' | paste -s -d ' '
+    else
+        small_cache
+    fi
+}
+
 print_configuration_check() { # FILE. With a different directory, the copy would not read the settings that we prepared.
     cat <<END
 if test "\$(readlink -f -- "\${${prefix}_PATH_CONF:-$conf}")" != '$conf'; then

@@ -15,6 +15,13 @@ show() ( # one of PROPERTIES, as `look` has seen it; it starts no program, becau
     done
 )
 
+parse_time() { # TIME in UTC, from systemd or openssl: print the seconds since 1970. Older uutils read neither format.
+    date -d "$1" +%s 2>/dev/null || date -d "$(printf '%s\n' "$1" | awk '
+        $4 == "UTC" { print $2, $3; next }
+        $5 == "GMT" { printf "%s-%02d-%02d %s\n", $4, index("  JanFebMarAprMayJunJulAugSepOctNovDec", $1) / 3, $2, $3; next }
+        { print }')" +%s
+}
+
 identity() { test "$user" = root || echo "setpriv --reuid $user --regid $group --init-groups --"; }
 
 as_engine() { # run a command as the service user; the time limit is for FIFOs that this user could put there
@@ -118,7 +125,7 @@ process() {
     put state $state
     put pid "$(show MainPID)"
     started=$(show ExecMainStartTimestamp)
-    put started_at_s "$(test -z "$started" || date -d "$started" +%s)"
+    put started_at_s "$(test -z "$started" || parse_time "$started")"
     put result "$(show Result)"
 }
 
@@ -143,7 +150,7 @@ certificates() { # those that the configuration names; an end date that we canno
         as_engine test -f "$file" || continue
         ! as_engine grep -q 'PRIVATE KEY' "$file" || as_engine grep -q 'BEGIN CERT' "$file" || continue
         end=$(as_engine openssl x509 -noout -enddate -in "$file" </dev/null 2>/dev/null) # PKCS#12 would read a password
-        test -z "$end" || end=$(date -d "${end#*=}" +%s)
+        test -z "$end" || end=$(parse_time "${end#*=}")
         put certificate "$file" "${end:-unknown}"
     done
 }

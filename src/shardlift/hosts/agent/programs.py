@@ -1,0 +1,29 @@
+"""Finds the programs that a host lacks. This does not use the host agent, which can be old or unable to run."""
+
+from __future__ import annotations
+
+from shardlift.errors import DriverError
+from shardlift.hosts.agent.node import Answer, NodeAgent, require_success
+from shardlift.model.host_programs import PACKAGE_MANAGERS, PROGRAMS, MissingPrograms, Purpose
+
+# These directories are the agent's PATH. The SSH user may not be allowed to execute a program that root can.
+_LIST_ABSENT = r"""for name; do
+    for directory in /usr/sbin /usr/bin /sbin /bin; do test ! -f "$directory/$name" || continue 2; done
+    printf 'absent\t%s\n' "$name"
+done"""
+
+
+class MissingProgramsError(DriverError):
+    """The host lacks programs that this work needs."""
+
+    def __init__(self, host: str, missing: MissingPrograms, purposes: Purpose) -> None:
+        names = missing.select(purposes)
+        message = f"{host}: required programs are missing: {', '.join(names)}"
+        super().__init__(message, remedy=missing.advise_installation(names))
+        self.missing = missing
+
+
+async def find_missing_programs(agent: NodeAgent, kind: str) -> MissingPrograms:
+    """`kind`: the installation type, or "" for the programs that all types use."""
+    result = await agent.as_user(["sh", "-c", _LIST_ABSENT, "sh", *sorted({*PROGRAMS, *PACKAGE_MANAGERS})])
+    return MissingPrograms.from_absent(Answer(require_success(agent.host.name, result)).texts("absent"), kind)

@@ -1,0 +1,102 @@
+"""The programs that Shardlift runs on a host, besides a shell and coreutils, and the work that needs each of them."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from dataclasses import dataclass
+from enum import Flag, auto
+
+from shardlift.text.printed import command
+from shardlift.text.remedy import advise
+
+
+class Purpose(Flag):
+    """A kind of work on a host. Every task includes BASIC. MOVE_OUT and MOVE_IN are the two hosts of a move."""
+
+    BASIC = auto()
+    BACKUP = auto()
+    INSTALL = auto()
+    ROLLBACK = auto()
+    REHEARSAL = auto()
+    SCRIPT = auto()
+    MOVE_OUT = auto()
+    MOVE_IN = auto()
+
+
+@dataclass(frozen=True, slots=True)
+class Program:
+    """A program and its packages. `kind`: the only installation type that uses it, if any."""
+
+    purposes: Purpose
+    apt_package: str
+    dnf_package: str
+    kind: str = ""
+
+
+_UNPACK = Purpose.INSTALL | Purpose.REHEARSAL
+_MOVE = Purpose.MOVE_OUT | Purpose.MOVE_IN
+PROGRAMS = {
+    "apt-cache": Program(_UNPACK, "apt", "apt", "deb"),
+    "apt-get": Program(_UNPACK, "apt", "apt", "deb"),
+    "apt-mark": Program(Purpose.INSTALL, "apt", "apt", "deb"),
+    "awk": Program(Purpose.BASIC, "gawk", "gawk"),
+    "bash": Program(Purpose.REHEARSAL, "bash", "bash"),
+    "cmp": Program(Purpose.INSTALL | Purpose.ROLLBACK, "diffutils", "diffutils"),
+    "cpio": Program(_UNPACK, "cpio", "cpio", "rpm"),
+    "dpkg": Program(Purpose.INSTALL, "dpkg", "dpkg", "deb"),
+    "dpkg-deb": Program(_UNPACK, "dpkg", "dpkg", "deb"),
+    "dpkg-query": Program(Purpose.BASIC, "dpkg", "dpkg", "deb"),
+    "find": Program(Purpose.BASIC, "findutils", "findutils"),
+    "findmnt": Program(_MOVE, "util-linux", "util-linux"),
+    "flock": Program(Purpose.ROLLBACK | Purpose.REHEARSAL | Purpose.SCRIPT, "util-linux", "util-linux"),
+    "getent": Program(_MOVE, "libc-bin", "glibc-common"),
+    "grep": Program(Purpose.BASIC, "grep", "grep"),
+    "groupadd": Program(Purpose.MOVE_IN, "passwd", "shadow-utils"),
+    "gzip": Program(_UNPACK, "gzip", "gzip", "archive"),
+    "ip": Program(Purpose.REHEARSAL | Purpose.MOVE_IN, "iproute2", "iproute"),
+    "mount": Program(Purpose.INSTALL, "mount", "util-linux"),
+    "mountpoint": Program(Purpose.MOVE_IN, "util-linux", "util-linux"),
+    "nsenter": Program(Purpose.REHEARSAL, "util-linux", "util-linux"),
+    "openssl": Program(Purpose.REHEARSAL, "openssl", "openssl"),
+    "rpm": Program(Purpose.BASIC, "rpm", "rpm", "rpm"),
+    "rpm2cpio": Program(_UNPACK, "rpm2cpio", "rpm", "rpm"),
+    "sed": Program(Purpose.BASIC, "sed", "sed"),
+    "setpriv": Program(Purpose.BASIC, "util-linux", "util-linux"),
+    "setsid": Program(Purpose.SCRIPT, "util-linux", "util-linux"),
+    "ss": Program(Purpose.REHEARSAL, "iproute2", "iproute"),
+    "systemctl": Program(Purpose.BASIC, "systemd", "systemd"),
+    "systemd-run": Program(Purpose.INSTALL, "systemd", "systemd"),
+    "tar": Program(_UNPACK | _MOVE | Purpose.BACKUP | Purpose.ROLLBACK, "tar", "tar"),
+    "unshare": Program(Purpose.INSTALL, "util-linux", "util-linux"),
+    "useradd": Program(Purpose.MOVE_IN, "passwd", "shadow-utils"),
+    "usermod": Program(Purpose.MOVE_IN, "passwd", "shadow-utils"),
+    "xargs": Program(Purpose.BASIC, "findutils", "findutils"),
+}
+PACKAGE_MANAGERS = ("apt-get", "dnf", "yum")
+
+
+@dataclass(frozen=True, slots=True)
+class MissingPrograms:
+    """The PROGRAMS that a host lacks. `package_manager`: empty if it has none of PACKAGE_MANAGERS."""
+
+    names: tuple[str, ...] = ()
+    package_manager: str = ""
+
+    @classmethod
+    def from_absent(cls, absent: Collection[str], kind: str) -> MissingPrograms:
+        """Keep the programs that matter to this installation type."""
+        names = tuple(name for name, program in PROGRAMS.items() if name in absent and program.kind in {"", kind})
+        return cls(names, next((name for name in PACKAGE_MANAGERS if name not in absent), ""))
+
+    def select(self, purposes: Purpose) -> tuple[str, ...]:
+        """Return those that this work needs."""
+        return tuple(name for name in self.names if PROGRAMS[name].purposes & (purposes | Purpose.BASIC))
+
+    def advise_installation(self, names: Collection[str]) -> str:
+        """Return the remedy that installs these programs."""
+        if not self.package_manager:
+            return f"install {', '.join(names)} with the host's package manager"
+        is_apt = self.package_manager == "apt-get"
+        packages = sorted({PROGRAMS[name].apt_package if is_apt else PROGRAMS[name].dnf_package for name in names})
+        install = command("sudo {} install", self.package_manager)
+        return advise("run on the host: `{} {}`", install, " ".join(packages))

@@ -1,0 +1,51 @@
+"""The rule about the programs that a task runs on the hosts."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator
+
+from shardlift.model import Finding, HostReport, TaskKind
+from shardlift.model.host_programs import MissingPrograms, Purpose
+from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
+from shardlift.text.readable import some
+
+
+def host_programs_installed(rule_input: RuleInput) -> Iterator[Finding]:
+    """With `--ssh` or `--here`: each host has the programs that the task needs.
+
+    Minimal installations often lack `tar`, `cpio` or `cmp`. The rule only warns about programs that nothing but the
+    rehearsal needs. See `shardlift docs hosts#required-programs`.
+    """
+    nodes = defaultdict[tuple[MissingPrograms, Purpose], list[str]](list)
+    for node in rule_input.to_stop:
+        if (host := rule_input.hosts.get(node.name)) is not None:
+            nodes[host.missing_programs, _find_purposes(rule_input, host)].append(node.name)
+    for (missing, purposes), names in nodes.items():
+        required = missing.select(purposes)
+        if required:
+            yield blocks(
+                some(names),
+                reason="the host is missing programs that this task needs",
+                evidence=", ".join(required),
+                remedy=missing.advise_installation(required),
+            )
+        optional = [name for name in missing.select(Purpose.REHEARSAL) if name not in required]
+        if optional and rule_input.kind is TaskKind.UPGRADING:
+            yield warns(
+                some(names),
+                reason="the host is missing programs that the rehearsal needs",
+                evidence=", ".join(optional),
+                remedy=missing.advise_installation(optional),
+            )
+
+
+def _find_purposes(rule_input: RuleInput, host: HostReport) -> Purpose:
+    purposes = Purpose.SCRIPT if host.scripted else Purpose.BASIC
+    if rule_input.kind is not TaskKind.REBOOTING:
+        purposes |= Purpose.BACKUP
+    if rule_input.kind is TaskKind.UPGRADING:
+        purposes |= Purpose.INSTALL
+        if rule_input.downtime:
+            purposes |= Purpose.ROLLBACK
+    return purposes

@@ -1,0 +1,37 @@
+"""The check decides about rollback data from the nodes' effective settings, whatever their driver reports."""
+
+from __future__ import annotations
+
+import pytest
+
+from shardlift.model import HostSeen, Policy, Readiness, Strategy
+from shardlift.model.requests import UpgradeRequest
+from tests.flows.cli.test_login_reminders import report_readiness
+from tests.support.clusters.worlds import NEW, Lab
+
+VIRTUAL_TIME = True
+
+
+@pytest.mark.parametrize(
+    ("settings", "cause"),
+    [
+        ({"node.attr.remote_store.segment.repository": "s3"}, "uses a remote store"),
+        ({"node.attr.remote_publication.state.repository": "s3"}, "uses a remote store"),
+        ({"path.shared_data": "/more"}, "path.shared_data is set"),
+        (None, "does not show the node's paths"),
+        ({"cluster.remote_store.enabled": "false", "path.data": "/shared_data"}, None),
+    ],
+)
+async def test_no_rollback_is_promised_for_data_outside_the_data_paths(
+    lab: Lab, monkeypatch: pytest.MonkeyPatch, settings: dict[str, str] | None, cause: str | None
+) -> None:
+    name = lab.cluster.nodes[0].name
+    ready = Readiness(unknown_settings=frozenset({name}))
+    if settings is not None:
+        ready = Readiness(hosts=(HostSeen(name, settings, 21, own_java=False),))
+    report_readiness(lab, monkeypatch, ready)
+    request = UpgradeRequest(lab.cluster.id, NEW.id, strategy=Strategy.IN_PLACE, policy=Policy(downtime=True))
+    report = await lab.service.check(request)
+    assert bool(report.plan and report.plan.keeps) is (cause is None)
+    if cause is not None:
+        assert any(cause in one.evidence for one in report.findings if one.subject == name)

@@ -1,0 +1,67 @@
+"""A host without the programs of a task is found before a node stops. The engine is `tests/hosts/fake_engine.py`."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.hosts.fake_cluster import TARGET, create_fake_cluster
+from tests.hosts.operators import operating
+from tests.hosts.packages import fakes
+from tests.hosts.rack import Rack, temporary_rack
+from tests.hosts.upgrades import start_times, versions_of
+from tests.support import needs
+
+# The hosts cannot reach Debian, so the program goes into a repository on the host.
+_UNINSTALL_CPIO = """
+set -e
+mkdir -p /srv/extra/cpio/DEBIAN && cd /srv/extra
+dpkg -s cpio | grep -v ^Status >cpio/DEBIAN/control
+cp --parents /usr/bin/cpio cpio && dpkg-deb -b cpio
+{ dpkg-deb -f cpio.deb; echo Filename: ./cpio.deb; stat -c 'Size: %s' cpio.deb; } >Packages
+echo "SHA256: $(sha256sum cpio.deb | cut -c 1-64)" >>Packages
+echo 'deb [trusted=yes] file:/srv/extra ./' >/etc/apt/sources.list.d/local.list
+dpkg --purge cpio && apt-get -qq update
+"""
+_UPGRADE = ("upgrade", "books", "--to", TARGET, "--downtime", "--watch")
+
+
+@pytest.fixture
+def single_rack() -> Iterator[Rack]:
+    needs.root()
+    fakes()
+    with temporary_rack(1) as rack:
+        yield rack
+
+
+def test_missing_programs_block_only_the_tasks_that_need_them(
+    single_rack: Rack, tmp_path: Path, fast_home: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    rack = single_rack
+    books = create_fake_cluster(rack, tmp_path, "rpm", 1)
+    rack.run("h1", "sudo sh", _UNINSTALL_CPIO.encode())
+    rack.run("h1", "sudo mv /usr/bin/tar /usr/bin/cmp /root")
+    monkeypatch.setenv("COLUMNS", "80")
+    with operating(books, fast_home, monkeypatch) as operator:
+        assert "missing programs cmp, cpio, tar" in operator.run("cluster", "inspect", "books")
+        (host,) = json.loads(operator.run("cluster", "inspect", "books", "--json")).values()
+        assert host["missing_programs"] == ["cmp", "cpio", "tar"]
+        operator.run("restart", "books", "--downtime", "--watch")
+        started = start_times(books)
+        assert "sudo apt-get install cpio diffutils tar" in operator.run(*_UPGRADE, code=3)
+        assert start_times(books) == started
+
+        rack.run("h1", "sudo mv /root/tar /root/cmp /usr/bin")  # dpkg cannot work without tar
+        remedy = "sudo apt-get install cpio"
+        assert remedy in operator.run("check", "books", "--to", TARGET, "--downtime", code=3)
+        rack.run("h1", remedy)
+        operator.run(*_UPGRADE)
+        assert versions_of(books) == [TARGET]
+
+        rack.run("h1", "sudo mv /usr/bin/cmp /root")
+        started = start_times(books)
+        assert "missing: cmp" in operator.run("task", "rollback", "books", "--yes", code=3)
+        assert start_times(books) == started
