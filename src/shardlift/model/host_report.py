@@ -102,7 +102,8 @@ class HostReport:
     running version is no longer installed, and a revert, rejection or rollback could not restore it.
 
     Only a Compose service has `findings`, `diffs` (what an upgrade changes in files), `publishes_port` and
-    `setting_files` (the project file that sets each setting through a variable).
+    `setting_files` (the project file that sets each setting through a variable). Its `rolling_findings` do not apply
+    to a full-cluster restart.
 
     A report for a restart has only what a start meets. `transport_certificates`: the files with which the node proves
     itself to others. `scripted`: an operator's script runs before the start, and may repair anything. `unasked`: why
@@ -145,5 +146,6 @@ class HostReport:
     missing_programs: MissingPrograms = field(default_factory=MissingPrograms)
     findings: tuple[Finding, ...] = ()
     diffs: tuple[str, ...] = ()
+    rolling_findings: tuple[Finding, ...] = ()
     publishes_port: bool = False
     setting_files: Mapping[str, str] = field(default_factory=dict)

@@ -73,6 +73,8 @@ def compose_project_ready(rule_input: RuleInput) -> Iterator[Finding]:
     `shardlift docs compose#requirements` lists what blocks and what warns.
     """
     yield from dict.fromkeys(finding for host in rule_input.hosts.values() for finding in host.findings)
+    if not rule_input.downtime:
+        yield from (finding for host in rule_input.hosts.values() for finding in host.rolling_findings)
     published = [name for name, host in rule_input.hosts.items() if host.publishes_port]
     stopping = {node.name for node in rule_input.to_stop}
     if len(published) == 1 < len(rule_input.hosts) and published[0] in stopping and not rule_input.downtime:
