@@ -22,6 +22,7 @@ _PORT, _START_TIMEOUT_S = 19200, 600
 _SECRETS = ("ELASTIC_PASSWORD", "ELASTIC_PASSWORD_FILE", "KEYSTORE_PASSWORD", "DISABLE_SECURITY_PLUGIN")
 _SWITCHES = {
     "opensearch-security": ("plugins.security.disabled", "true"),
+    "opendistro_security": ("opendistro_security.disabled", "true"),
     "x-pack-security": ("xpack.security.enabled", "false"),
     "x-pack-ml": ("xpack.ml.enabled", "false"),
 }

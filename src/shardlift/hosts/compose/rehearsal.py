@@ -20,9 +20,11 @@ from shardlift.hosts.protocol import HostUnreachableError
 from shardlift.hosts.ssh.rehearsal import rehearsed
 from shardlift.model import Image, Rehearsal
 from shardlift.model.access import ComposeNode
+from shardlift.releases.node_storage import limit_caches
 
 _START_TIMEOUT_S, _IDLE_S, _FREE_MIB = 240, 120, 64
 _ALL_INTERFACES = "0.0.0.0"  # noqa: S104 - it stays, because it enables the bootstrap checks
+_PLACEHOLDER = re.compile(r"\$\{(\w+)(?::([^$}]*))?\}")
 _ADDRESS = re.compile(r"(network|http|transport)\.(host|bind_host|publish_host)")
 
 
@@ -85,7 +87,8 @@ class ComposeRehearsal:
             settings = parse_settings(own or b"", name) | list_settings(variables)
             await copy.create(self.container, idle_s=_IDLE_S, free_mib=_FREE_MIB)
             filled = await copy.fill(metadata=metadata, key=key or "-", below=key and f"/shardlift-kept-{key}/tree")
-            environment, heap_mib = _isolate(settings), int(filled.text("heap_mib"))
+            environment = _isolate(settings) | limit_caches(settings, _list_roles(settings, variables))
+            heap_mib = int(filled.text("heap_mib"))
             launch = Launch(model, image, self.node.port, heap_mib, _START_TIMEOUT_S, environment, files)
             started_s = now_s()
             cause = await copy.start(self.container, replace(launch, logs_path=settings.get("path.logs", "")))
@@ -101,6 +104,12 @@ class ComposeRehearsal:
         if cause is None:
             return replace(result, start_s=now_s() - started_s)
         return replace(result, starts=None if "Read-only file system" in cause else False, cause=cause)
+
+
+def _list_roles(settings: Mapping[str, str], variables: Mapping[str, str | None]) -> list[str]:
+    """Return the configured roles. The engine resolves `${NAME}` and `${NAME:DEFAULT}` from its environment."""
+    roles = _PLACEHOLDER.sub(lambda found: variables.get(found[1]) or found[2] or "", settings.get("node.roles", ""))
+    return re.findall(r"\w+", roles)
 
 
 def _isolate(settings: Mapping[str, str]) -> dict[str, str]:
