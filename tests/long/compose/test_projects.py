@@ -16,6 +16,7 @@ from tests.compose.examples import (
     FAKE,
     FAKE_NEW,
     FAKE_OLD,
+    start_fake_node,
     start_three_nodes,
     write_fake_node,
 )

@@ -5,9 +5,11 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import AsyncIterator, Iterator, Sequence
+from dataclasses import replace
 
 from shardlift.hosts.compose.container import Container, is_below
 from shardlift.hosts.compose.container_files import check_node_files
+from shardlift.hosts.compose.dashboards_checks import check_dashboards_files, check_dashboards_user
 from shardlift.hosts.compose.discovery import list_label_files, probe_node
 from shardlift.hosts.compose.drift import check_drift
 from shardlift.hosts.compose.file_edit import File
@@ -57,7 +59,7 @@ async def check_node(services: Services, sources: Sources, node: ComposeNode, ve
     if list_label_files(container) != (docker.project.files, docker.project.env_files):
         evidence = f"it uses {some([*sum(list_label_files(container), ())])}"
         yield block(service, "the container was created from different files than at adoption", evidence, _ADOPT_AGAIN)
-    elif running and await probe_node(docker, container) != node:
+    elif running and await probe_node(docker, container) not in (node, _with_root_group(node)):
         evidence = f"the data was in {some(node.data_paths)}, and the port was {node.port}"
         yield block(service, "the node's paths, port or user have changed since adoption", evidence, _ADOPT_AGAIN)
     elif drift := await check_node_drift(services, sources, node, container, version):
@@ -74,12 +76,21 @@ async def check_dashboards(
     """Yield why a Kibana or Dashboards container must not be recreated. `target`: None if it has been checked."""
     if (container := await services.find(service)) is None:
         return
+    if lost := await check_dashboards_files(services, sources, container):
+        yield lost
+    if target is not None and (user := await check_dashboards_user(services, container, target)):
+        yield user
     if not container.is_active:
         return
     if drift := await check_drift(services, sources, container):
         yield drift
     async for finding in check_sidecars(services, sources, container):
         yield finding
+
+
+def _with_root_group(node: ComposeNode) -> ComposeNode:
+    """An upgrade to Elasticsearch 7.10 or later changes the engine's primary group to 0."""
+    return replace(node, user=f"{node.user.partition(':')[0]}:0")
 
 
 def _check_mounts(node: ComposeNode, container: Container) -> Iterator[Finding]:

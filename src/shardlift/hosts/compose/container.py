@@ -62,6 +62,8 @@ class Container:
         ]
         mounts += [Mount("tmpfs", "", target.rstrip("/")) for target in host.get("Tmpfs") or ()]
         modes = (host.get(key) or "" for key in ("NetworkMode", "PidMode", "IpcMode"))
+        # In Elastic's images, the engine is a member of group 0, through which it may have access to a bind mount.
+        image_groups = ("0",) if "ELASTIC_CONTAINER=true" in (config["Env"] or ()) else ()
         return cls(
             id=found["Id"],
             name=found["Name"].removeprefix("/"),
@@ -75,7 +77,7 @@ class Container:
             labels=config["Labels"] or {},
             mounts=tuple(mounts),
             published_ports=frozenset(int(port.partition("/")[0]) for port in host.get("PortBindings") or ()),
-            groups=tuple(host.get("GroupAdd") or ()),
+            groups=(*(host.get("GroupAdd") or ()), *image_groups),
             command=" ".join((*(config["Entrypoint"] or ()), *(config["Cmd"] or ()))),
             environment={name: value for name, _, value in (one.partition("=") for one in config["Env"] or ())},
             finished_at_s=datetime.fromisoformat(state["FinishedAt"]).timestamp(),

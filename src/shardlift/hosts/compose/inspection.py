@@ -9,6 +9,7 @@ from dataclasses import replace
 from shardlift.errors import DriverError, NotFoundError
 from shardlift.hosts.activity import doing
 from shardlift.hosts.compose import checks
+from shardlift.hosts.compose.demo_security import check_demo_ca
 from shardlift.hosts.compose.file_edit import File, FileEdit
 from shardlift.hosts.compose.findings import block, warn
 from shardlift.hosts.compose.project import Sources
@@ -115,6 +116,9 @@ class ComposeInspection(Hosts):
                     shared += [one async for one in found]
                 shared += await self._check_images(upgrade, image)
                 shared += [one async for one in checks.check_surroundings(self._services, sources, upgrade)]
+                for node in nodes:
+                    if finding := await self._check_mixed_versions(node, upgrade):
+                        reports[node.name] = replace(reports[node.name], rolling_findings=(finding,))
         except HostUnreachableError:
             raise
         except DriverError as error:
@@ -144,6 +148,13 @@ class ComposeInspection(Hosts):
         return replace(
             report, findings=tuple(findings), publishes_port=published, cannot_empty=obstacle, setting_files=files
         )
+
+    async def _check_mixed_versions(self, node: Node, upgrade: Upgrade) -> Finding | None:
+        place = self._get_place(node)
+        plan = upgrade.nodes.get(place.service)
+        if plan is None or len(self._nodes) == 1 or self._get_release(node).engine is not EngineKind.OPENSEARCH:
+            return None
+        return await check_demo_ca(self._services, place, await self._services.require(place.service), plan.staged)
 
     async def _check_images(self, upgrade: Upgrade, target: Image) -> list[Finding]:
         """Compare the contents of the images that are already present. A tag or a build argument proves nothing."""

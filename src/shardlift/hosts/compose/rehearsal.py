@@ -45,6 +45,12 @@ class ComposeRehearsal:
             return Rehearsal(
                 starts=None, cause="its command installs plugins or secrets, and the sandbox has no network"
             )
+        plugin_list = f"{self.node.config}/elasticsearch-plugins.yml"
+        is_offline = result.starts is False and "UnknownHostException" in result.cause
+        if is_offline and await self.services.read_file(self.container, plugin_list):
+            return Rehearsal(
+                starts=None, cause=f"each start downloads the plugins in {plugin_list}, and the sandbox has no network"
+            )
         return replace(result, changes=self.plan.settings.notes)
 
     async def rehearse(
