@@ -94,6 +94,11 @@ sudo ln -s $home/config /etc/elasticsearch # only for the tests, which look for 
 sudo chown -R elasticsearch: $home; sudo chmod -R go= $home/config
 sudo systemctl enable -q --now --no-block elasticsearch
 """
+# A first installation generates certificates, and stores their passwords in the keystore. The cluster has its own.
+DISCARD_GENERATED_SECURITY = """
+sudo rm -r /etc/elasticsearch/certs /etc/elasticsearch/elasticsearch.keystore
+sudo /usr/share/elasticsearch/bin/elasticsearch-keystore create
+"""
 # As Elastic's manual says. Root owns the folder of the configuration. On h1, the keystore has a password.
 _INSTALL_PACKAGE = f"""
 set -e
@@ -108,11 +113,12 @@ else
     environment=/etc/default/elasticsearch
 fi
 {_IN_PACKAGE}
+{DISCARD_GENERATED_SECURITY}
 sudo tar -x --no-same-owner -C /etc/elasticsearch
 sudo rm /etc/elasticsearch/elasticsearch.service
 sudo chown -R root:elasticsearch /etc/elasticsearch
 sudo chmod -R u=rwX,g=rwX,o= /etc/elasticsearch
-sudo chmod g-w /etc/elasticsearch
+sudo chmod g-w+s /etc/elasticsearch
 echo RESTART_ON_UPGRADE=true | sudo tee -a $environment
 if test $(hostname) = h1; then
     echo secret | sudo install -g elasticsearch -m 640 /dev/stdin /etc/elasticsearch.secret

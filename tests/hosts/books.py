@@ -25,7 +25,7 @@ import httpx
 from shardlift.engine import roles
 from shardlift.model import EngineKind
 from tests.engine.secured import ADMIN, LOGIN, bcrypt
-from tests.hosts import base, package_files, packages
+from tests.hosts import base, packages
 from tests.hosts.rack import Rack, address, own_rack
 from tests.support.hosts.certificates import Authority, trusting
 
@@ -176,7 +176,7 @@ def clear_spare(rack: Rack) -> None:
 
 def open_books(rack: Rack) -> Books:
     """Return the cluster on the hosts of this rack, as new. This process must be on the hosts' network."""
-    sources = [Path(str(module.__file__)) for module in (base, package_files, packages, roles, sys.modules[__name__])]
+    sources = [*packages.SOURCES, *(Path(str(module.__file__)) for module in (base, roles, sys.modules[__name__]))]
     month = f"{datetime.now(UTC):%Y-%m}"  # the certificates last for 90 days
     books = Books(rack, base.shared(f"books-{month}", sources, partial(_make, rack)))
     books.ready()

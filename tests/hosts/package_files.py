@@ -1,8 +1,6 @@
-"""What packages of engines have besides the engine: systemd units, environments and scripts.
+"""The files that the test packages add to an engine: systemd units, environment files and their attributes.
 
-An upgrade meets the same as with the packages of OpenSearch and Elastic. These stop and start nodes, edit their own
-configuration files, take folders from the engine's user, and put OpenSearch 3 into a sandbox.
-Two things differ: nobody sets up security for a new Elasticsearch, and a script tells systemd that the node is up.
+tests/vendors.md lists the vendor behavior that they reproduce, and where they differ.
 """
 
 from __future__ import annotations
@@ -10,14 +8,15 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass
 
+from tests.hosts.package_scripts import ROOT_OWNS_HOME, Release, build_elasticsearch_scripts, build_opensearch_scripts
+
 UNITS = "/usr/lib/systemd/system"
+_RPM_KEEPS_PLUGIN_CONFIGURATION = (2, 14)
+_WITHOUT_RCA = (2, 19, 2)
 
-_UNIT = """\
-[Unit]
-Description=NAME
-Wants=network-online.target
-After=network-online.target
-
+_HEADER = "[Unit]\nDescription=NAME\n"
+_AFTER_NETWORK = "Wants=network-online.target\nAfter=network-online.target\n"
+_SERVICE = """
 [Service]
 Type=notify
 NotifyAccess=all
@@ -27,6 +26,10 @@ RuntimeDirectory=NAME
 PrivateTmp=true
 WorkingDirectory=/usr/share/NAME
 ExecStart=/usr/share/NAME/bin/systemd-entrypoint -p ${PID_DIR}/NAME.pid --quiet
+StandardOutput=journal
+StandardError=inherit
+LimitAS=infinity
+LimitFSIZE=infinity
 LimitNOFILE=65535
 LimitNPROC=4096
 KillMode=process
@@ -42,7 +45,15 @@ TimeoutStartSec=75
 EnvironmentFile=-/etc/default/opensearch
 EnvironmentFile=-/etc/sysconfig/opensearch
 """
+# systemd logs a warning for the second tilde in a line. The cgroup v1 paths need not exist.
 _SANDBOX = """\
+SyslogIdentifier=opensearch
+ExecStartPre=/bin/mkdir -p /dev/shm/performanceanalyzer
+ExecStartPre=/bin/chown opensearch: /dev/shm/performanceanalyzer
+CapabilityBoundingSet=~CAP_BLOCK_SUSPEND CAP_LEASE CAP_SYS_PACCT CAP_SYS_TTY_CONFIG
+CapabilityBoundingSet=~CAP_SYS_ADMIN ~CAP_NET_ADMIN
+ReadOnlyPaths=-/etc/os-release /proc/diskstats /proc/self/cgroup /proc/self/mountinfo
+ReadOnlyPaths=/sys/fs/cgroup/cpu /sys/fs/cgroup/memory
 ProtectSystem=full
 ReadWritePaths=/var/log/opensearch /var/lib/opensearch /dev/shm
 ReadWritePaths=-/etc/opensearch -/mnt/snapshots
@@ -71,7 +82,8 @@ _ELASTICSEARCH = """\
 TimeoutStartSec=900
 Environment=ES_HOME=/usr/share/elasticsearch
 Environment=ES_PATH_CONF=/etc/elasticsearch
-Environment=PID_DIR=/run/elasticsearch
+Environment=PID_DIR=/var/run/elasticsearch
+Environment=ES_SD_NOTIFY=true
 EnvironmentFile=-ENVIRONMENT
 """
 _ANALYZER = """\
@@ -81,6 +93,7 @@ Description=Performance Analyzer, which only sleeps
 [Service]
 User=opensearch
 ExecStart=/bin/sleep infinity
+Restart=on-failure
 
 [Install]
 WantedBy=multi-user.target
@@ -89,7 +102,6 @@ WantedBy=multi-user.target
 # The vendors' packages have a module that asks systemd for more time and notifies it when the node is up. The test
 # archives lack this module, so this script looks for a listener (0A) on port 9200 (23F0) instead.
 _ENTRY = """\
-#!/bin/sh
 (count=0
 while kill -0 $$; do
     if grep -q ':23F0 [0-9A-F:]* 0A' /proc/net/tcp /proc/net/tcp6; then exec systemd-notify --ready; fi
@@ -100,57 +112,71 @@ done) &
 if test -n "${PREFIX_KEYSTORE_PASSPHRASE_FILE-}"; then exec <"$PREFIX_KEYSTORE_PASSPHRASE_FILE"; fi
 exec /usr/share/NAME/bin/NAME "$@"
 """
+# The Performance Analyzer plugin does this, wherever path.data is. The test packages lack the plugin.
+_WRITE_ANALYZER_STATE = """\
+for feature in performance_analyzer rca logging batch_metrics thread_contention_monitoring; do
+    state=/usr/share/opensearch/data/${feature}_enabled.conf
+    test -e $state || echo false >$state
+done 2>/dev/null
+"""
+# Nothing runs it, but `systemctl enable` and `disable` hand it to update-rc.d.
+_INIT_SCRIPT = """\
+#!/bin/sh
+### BEGIN INIT INFO
+# Provides: NAME
+# Default-Start: 2 3 4 5
+# Default-Stop: 0 1 6
+### END INIT INFO
+exit 3
+"""
 
-_ADD_USER = (
-    "getent passwd NAME >/dev/null || useradd --system --user-group --no-create-home -s /usr/sbin/nologin NAME\n"
-)
-_STOP = """\
-for unit in opensearch opensearch-performance-analyzer; do
-    ! systemctl --quiet is-active $unit || systemctl --no-reload stop $unit
-done
+# Unlike the vendors' files, this sets a temporary directory, which saves one JVM at each start of a node.
+_VARIABLES = """\
+PREFIX_PATH_CONF=/etc/NAME
+#PREFIX_JAVA_OPTS=
+#RESTART_ON_UPGRADE=true
+PREFIX_STARTUP_SLEEP_TIME=5
+PREFIX_TMPDIR=/tmp
 """
-# `old` is empty for a first installation. If a command fails, the package stays half installed.
-_CONFIGURE = r"""
-tools=/usr/share/opensearch/plugins/opensearch-security/tools log=/var/log/opensearch/install_demo_configuration.log
-test ! -d $tools ||
-    bash $tools/install_demo_configuration.sh -y -i -s >$log 2>&1 || exit 1
-grep -q 'OpenSearch Performance Analyzer' /etc/opensearch/jvm.options || cat >>/etc/opensearch/jvm.options <<END
+_OPENSEARCH_VARIABLES = """\
+OPENSEARCH_HOME=/usr/share/opensearch
+OPENSEARCH_SD_NOTIFY=true
+PID_DIR=/var/run/opensearch
+LD_LIBRARY_PATH=$LD_LIBRARY_PATH:/usr/share/opensearch/plugins/opensearch-knn/lib
+"""
 
-## OpenSearch Performance Analyzer
--Dclk.tck=$(getconf CLK_TCK)
--Djdk.attach.allowAttachSelf=true
--Djava.security.policy=file:///etc/opensearch/opensearch-performance-analyzer/opensearch_security.policy
---add-opens=jdk.attach/sun.tools.attach=ALL-UNNAMED
-END
-chown -R opensearch: /etc/opensearch /var/lib/opensearch /var/log/opensearch
-chmod -R u=rwX,g=rX,o= /etc/opensearch
-chmod 750 /var/lib/opensearch /var/log/opensearch
-systemctl daemon-reload
+_OPENSEARCH_RPM_FILES = """\
+%defattr(0644, root, root)
+/usr/lib/systemd/system/*
+/etc/init.d/NAME
+%config(noreplace) ENVIRONMENT
+%config(noreplace) /usr/lib/*.d/NAME.conf
+%defattr(-, {home_owner}, {home_owner})
+/usr/share/NAME
+%defattr({file_mode}, NAME, NAME, {directory_mode})
+%dir /etc/NAME
+%dir /var/*/NAME
+%config(noreplace) %attr(0644, NAME, NAME) /var/lib/NAME/*
 """
-_START = """\
-for unit in opensearch opensearch-performance-analyzer; do
-    if test -n "$old" && systemctl --quiet is-enabled $unit; then systemctl start $unit; fi
-done
+_ALL_CONFIGURATION = "%config(noreplace) /etc/NAME/*\n"
+_CORE_CONFIGURATION = """\
+%config(noreplace) /etc/NAME/NAME.yml
+%config(noreplace) /etc/NAME/jvm.options
+%config(noreplace) /etc/NAME/log4j2.properties
+/etc/NAME/jvm.options.d
+/etc/NAME/NAME-*
 """
-_RIGHTS = """\
-if test -z "$old"; then
-    chown -R root:elasticsearch /etc/elasticsearch ENVIRONMENT
-    chown elasticsearch: /var/lib/elasticsearch /var/log/elasticsearch
-    chmod -R u=rwX,g=rwX,o= /etc/elasticsearch ENVIRONMENT
-    find /etc/elasticsearch /var/lib/elasticsearch /var/log/elasticsearch -type d -exec chmod 2750 {} +
-fi
-"""
-_KEYSTORE = """\
-. ENVIRONMENT
-tool=/usr/share/elasticsearch/bin/elasticsearch-keystore keystore=/etc/elasticsearch/elasticsearch.keystore
-if ! test -e $keystore; then $tool create
-elif $tool has-passwd --silent; then echo "this package cannot renew a keystore with a password" >&2
-else $tool upgrade
-fi
-chown root:elasticsearch $keystore
-chmod 660 $keystore
-systemctl daemon-reload
-if test -n "$old" && test "${RESTART_ON_UPGRADE-}" = true; then systemctl restart elasticsearch || true; fi
+_ELASTICSEARCH_RPM_FILES = """\
+%defattr(-, root, root)
+/usr/share/NAME
+/usr/lib/tmpfiles.d/NAME.conf
+%config(noreplace) /usr/lib/sysctl.d/NAME.conf
+%config(noreplace) /usr/lib/systemd/system/NAME.service
+%defattr(0660, root, NAME, 2750)
+%config(noreplace) ENVIRONMENT
+%config(noreplace) /etc/NAME
+%defattr(-, NAME, NAME, 2750)
+/var/*/NAME
 """
 
 
@@ -163,8 +189,8 @@ class Package:
     kind: str
 
     @property
-    def _major(self) -> int:
-        return int(self.version.partition(".")[0])
+    def _release(self) -> Release:
+        return tuple(map(int, self.version.split(".")))
 
     @property
     def is_opensearch(self) -> bool:
@@ -196,36 +222,52 @@ class Package:
 
     def files(self) -> dict[str, str]:
         """Return the text of each file, by its path on a host."""
-        home = f"/usr/share/{self.name}"
-        # Without the last variable, a JVM would have to make a temporary folder before each start of a node.
-        variables = f"PREFIX_PATH_CONF=/etc/{self.name}\nPREFIX_TMPDIR=/tmp\n"
-        if not self.is_opensearch:
-            unit = _UNIT + _ELASTICSEARCH
-            return {
-                f"{home}/bin/systemd-entrypoint": self.filled(_ENTRY),
-                f"{UNITS}/elasticsearch.service": self.filled(unit + _INSTALLED),
-                self.environment: self.filled(variables),
-            }
-        unit = _UNIT + _OPENSEARCH + (_SANDBOX if self._major >= 3 else "")
-        environment = self.filled(f"PREFIX_HOME={home}\nPID_DIR=/run/opensearch\n{variables}")
-        return {
-            f"{home}/bin/systemd-entrypoint": self.filled(_ENTRY),
-            f"{UNITS}/opensearch.service": self.filled(unit + _INSTALLED),
-            f"{UNITS}/opensearch-performance-analyzer.service": _ANALYZER,
-            "/etc/opensearch/opensearch-performance-analyzer/opensearch_security.policy": "",
-            # The deb has both.
-            "/etc/sysconfig/opensearch": environment,
-            self.environment: environment,
+        files = self._list_opensearch_files() if self.is_opensearch else self._list_elasticsearch_files()
+        files["/usr/lib/sysctl.d/NAME.conf"] = "vm.max_map_count=262144\n"
+        files["/usr/lib/tmpfiles.d/NAME.conf"] = "d /run/NAME 0750 NAME NAME\n"
+        return {self.filled(path): self.filled(text) for path, text in files.items()}
+
+    def _list_elasticsearch_files(self) -> dict[str, str]:
+        files = {
+            "/usr/share/NAME/bin/systemd-entrypoint": f"#!/bin/sh\n{_ENTRY}",
+            f"{UNITS}/NAME.service": _HEADER + _AFTER_NETWORK + _SERVICE + _ELASTICSEARCH + _INSTALLED,
+            self.environment: _VARIABLES,
         }
+        if self._release < (8,) and self.kind == "deb":
+            files["/etc/init.d/NAME"] = _INIT_SCRIPT
+        return files
+
+    def _list_opensearch_files(self) -> dict[str, str]:
+        unit = _SERVICE + _OPENSEARCH
+        if self._release >= (3,):
+            unit = _AFTER_NETWORK + unit + _SANDBOX
+        files = {
+            "/usr/share/NAME/bin/systemd-entrypoint": f"#!/bin/sh\n{_WRITE_ANALYZER_STATE}{_ENTRY}",
+            f"{UNITS}/NAME.service": _HEADER + unit + _INSTALLED,
+            f"{UNITS}/NAME-performance-analyzer.service": _ANALYZER,
+            "/etc/NAME/NAME-performance-analyzer/opensearch_security.policy": "",
+            "/etc/init.d/NAME": _INIT_SCRIPT,
+            "/etc/sysconfig/NAME": _VARIABLES + _OPENSEARCH_VARIABLES,
+            "/var/lib/NAME/performance_analyzer_enabled.conf": "true\n",
+        }
+        if self.kind == "deb":  # it has both files, and they differ
+            files[self.environment] = _VARIABLES + (_OPENSEARCH_VARIABLES if self._release >= (3,) else "")
+        if self._release < _WITHOUT_RCA:
+            files["/var/lib/NAME/rca_enabled.conf"] = "true\n"
+        return files
+
+    def list_rpm_files(self) -> str:
+        """Return the %files section of the spec."""
+        if not self.is_opensearch:
+            return self.filled(_ELASTICSEARCH_RPM_FILES)
+        if self._release < ROOT_OWNS_HOME:
+            files = _OPENSEARCH_RPM_FILES.format(home_owner="NAME", file_mode="0644", directory_mode="0755")
+        else:
+            files = _OPENSEARCH_RPM_FILES.format(home_owner="root", file_mode="0640", directory_mode="0750")
+        keeps_all = self._release >= _RPM_KEEPS_PLUGIN_CONFIGURATION
+        return self.filled(files + (_ALL_CONFIGURATION if keeps_all else _CORE_CONFIGURATION))
 
     def scripts(self) -> dict[str, str]:
-        """Return the scripts by their names in a deb, and the one that only an rpm has."""
-        upgraded = "old=$2\n" if self.kind == "deb" else 'old=$(test "$1" = 1 || echo yes)\n'
-        if self.is_opensearch:
-            start = _START if self.kind == "deb" else ""
-            found = {"preinst": _STOP + _ADD_USER, "prerm": _STOP, "postinst": upgraded + _CONFIGURE + start}
-        elif self.kind == "deb":
-            found = {"preinst": _ADD_USER, "postinst": upgraded + _RIGHTS + _KEYSTORE}
-        else:  # only at the very end, the libraries of the old release are gone
-            found = {"preinst": _ADD_USER, "posttrans": "old=yes\n" + _KEYSTORE}
-        return {name: "set -e\n" + self.filled(text) for name, text in found.items()}
+        """Return the maintainer scripts by name."""
+        build = build_opensearch_scripts if self.is_opensearch else build_elasticsearch_scripts
+        return {name: "set -e\n" + self.filled(text) for name, text in build(self._release, self.kind).items()}

@@ -17,7 +17,7 @@ from pathlib import Path
 
 from shardlift.engine.roles import role_of
 from shardlift.model import EngineKind
-from tests.hosts import archives, base, books, package_files, packages
+from tests.hosts import archives, base, books, package_files, package_scripts, packages
 from tests.hosts.books import HOSTS, Books
 from tests.hosts.rack import BACKUPS, Rack, address
 
@@ -34,7 +34,7 @@ sudo tar -x --no-same-owner -C /etc/elasticsearch
 sudo rm /etc/elasticsearch/elasticsearch.service
 sudo chown -R root:elasticsearch /etc/elasticsearch
 sudo chmod -R u=rwX,g=rwX,o= /etc/elasticsearch
-sudo chmod g-w /etc/elasticsearch
+sudo chmod g-w+s /etc/elasticsearch
 sudo systemctl enable -q --now --no-block elasticsearch
 """
 
@@ -44,7 +44,7 @@ def open_small_books(rack: Rack, engine: str, count: int, role: Mapping[str, obj
 
     `role`: that of LOGIN, instead of the one for upgrades. /srv/backups is empty, and so are the other hosts.
     """
-    modules = (base, package_files, packages, books, archives, sys.modules[__name__])
+    modules = (base, package_files, package_scripts, packages, books, archives, sys.modules[__name__])
     name = f"{engine}-{count}-{datetime.now(UTC):%Y-%m}"  # the certificates last for 90 days
     cluster = Books(rack, Path(), engine, VERSIONS[engine], hosts=HOSTS[:count])
     saved = base.shared(name, [Path(str(module.__file__)) for module in modules], partial(_make, cluster))
