@@ -87,6 +87,15 @@ def test_missing_folders_get_the_modes_that_they_have_on_the_old_host(host: Agen
     )
 
 
+@pytest.mark.parametrize("other", ["nodes/0/node.lock", "postgresql.conf"])
+def test_the_analyzers_switches_do_not_count_as_data(host: AgentShell, other: str) -> None:
+    for name in ("performance_analyzer_enabled.conf", "rca_enabled.conf.rpmsave", "batch_metrics_enabled.conf"):
+        host.write(f"spare/{name}", "true")
+    assert host.run(f"{SPARE} require_empty $HOST/spare") == ""
+    host.write(f"spare/{other}", "")
+    assert "is not empty" in host.run(f"{SPARE} require_empty $HOST/spare")
+
+
 def test_an_abort_deletes_no_shard_copy(host: AgentShell) -> None:
     """The node may have taken the only copy of a new index before it failed."""
     for name in ("systemctl", "dpkg"):

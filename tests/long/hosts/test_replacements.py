@@ -20,10 +20,11 @@ from tests.hosts.upgrades import RevivingServer, adopt, ended, log_in, nothing_l
 from tests.support.quick_start import command
 
 _CERTS = "/etc/opensearch/certs"
-# The rehearsal runs no such commands, so it does not see that.
+# The rehearsal runs no such commands, so it does not see that. Like a real node, it first writes the analyzer's state.
 _REFUSES = """
 sudo mkdir -p /etc/systemd/system/opensearch.service.d
-printf '[Service]\\nExecStartPre=/bin/false\\n' | sudo tee /etc/systemd/system/opensearch.service.d/refuses.conf
+printf '[Service]\\nExecStartPre=/bin/touch data/logging_enabled.conf\\nExecStartPre=/bin/false\\n' |
+    sudo tee /etc/systemd/system/opensearch.service.d/refuses.conf
 """
 _SMALL = "sudo mkdir /var/lib/opensearch && sudo mount -t tmpfs -o size=64k small /var/lib/opensearch"
 _OTHER = """
@@ -207,6 +208,8 @@ async def test_a_node_gets_an_empty_data_folder(
 ) -> None:
     books, rack, server = fake_books, fake_books.rack, Server(fast_home)
     rack.run("h2", "sudo -u opensearch touch /var/lib/opensearch/nodes/0/damaged /var/lib/opensearch/notes")
+    entries = rack.run("h2", "sudo ls -A /var/lib/opensearch").split()
+    assert {"nodes", "notes", "performance_analyzer_enabled.conf"} <= {*entries}
     log_in(books, monkeypatch)
     try:
         server.start()
@@ -217,7 +220,7 @@ async def test_a_node_gets_an_empty_data_folder(
     finally:
         server.kill()
     assert "damaged" not in rack.run("h2", "sudo ls -A /var/lib/opensearch/nodes/0")
-    assert rack.run("h2", "sudo ls -A /var/lib/opensearch").split() == ["nodes", "notes"]
+    assert rack.run("h2", "sudo ls -A /var/lib/opensearch").split() == entries
     assert "initial_cluster_manager" not in rack.run("h2", "sudo cat /etc/opensearch/opensearch.yml")
 
 
@@ -241,6 +244,8 @@ async def test_nodes_change_zones_and_unsuitable_hosts_are_refused(
                 command(fast_home, "host", "add", "books", host, "--zone", "d")
         with pytest.raises(AssertionError, match="which has 0 spare hosts"):
             begin(fast_home, "migrate", "books", "--from", "c", "--to", "a")
+        # The package's own file in the data directory does not make the host unsuitable.
+        rack.run(SPARE, f"sudo apt-get -qq update && sudo apt-get -qqy install opensearch={books.version}")
         command(fast_home, "host", "add", "books", SPARE, "--zone", "d")
         with pytest.raises(AssertionError, match=f"{SPARE} is in zone d, but h1 is in a"):
             begin(fast_home, "replace", "books", "h1", "--with", SPARE)

@@ -61,7 +61,9 @@ def misfits(node: str, host: str, old: Footprint, new: SpareSeen) -> Iterator[Fi
             host,
             f"{node} has a higher vm.max_map_count than it will have on {host}",
             f"{old.map_count} and {max(new.map_count, _PACKAGED_MAP_COUNT)}",
-            f"set vm.max_map_count={old.map_count} in /etc/sysctl.d on the new host, and run `sysctl --system`",
+            # The last file name wins, and the package's file sorts after all numbered ones.
+            f"set vm.max_map_count={old.map_count} in /etc/sysctl.d/zz-search.conf on the new host, and run "
+            "`sysctl --system`",
         )
 
 

@@ -68,6 +68,20 @@ create_log_directory() { # DIRECTORY of a release: the JVM does not start withou
     as_writer "$1" mkdir -p -m 755 -- "$1/logs" && as_writer "$1" chown -h "$user:$group" "$1/logs"
 }
 
+# New files inherit the SELinux label of their directory, and systemd cannot execute the default ones of /srv or /data.
+copy_labels() { # DIRECTORY of a release: give it the labels of the installed one
+    local top entry label recursive
+    top=$(as_engine stat -c %C -- "$home/" 2>/dev/null) || return 0
+    for entry in . logs $PROGRAMS jdk/bin jdk/bin/java $(as_engine ls "$1/bin" | sed 's,^,bin/,'); do
+        as_engine test -e "$1/$entry" || continue
+        label=$(as_engine stat -c %C -- "$home/$entry" 2>/dev/null) || case $entry in */*) continue ;; *) label=$top ;; esac
+        case $entry in . | logs) recursive= ;; *) recursive=-R ;; esac
+        # A host that has disabled SELinux can have old labels, and refuse new ones.
+        as_writer "$(above "$1/$entry")" chcon -h ${recursive:+"$recursive"} -- "$label" "$1/$entry" ||
+            echo "cannot set the SELinux label of $1/$entry" >&2
+    done
+}
+
 archive_unpack() {
     mkdir -p "$1${home%/*}"
     if test -e "$PACKAGES/programs.tar"; then
@@ -161,6 +175,7 @@ unpack_next_release() { # DIRECTORY
     extract_archive "$(staged_file tar)" "$1" --strip-components=1
     create_log_directory "$1"
     complete_release "$1" "$conf"
+    copy_labels "$1"
     sync -f "$1"
 }
 
@@ -205,7 +220,7 @@ archive_restore() {
 
 repair_programs() { # DIRECTORY: a rollback does not rely on the programs that the upgrade has left there
     test ! -e "$task/programs.tar" || as_engine tar -C "$1" -df - <"$task/programs.tar" >/dev/null 2>&1 ||
-        extract_archive "$task/programs.tar" "$1"
+        { extract_archive "$task/programs.tar" "$1" && copy_labels "$1"; }
 }
 
 restore_side_by_side() { # DIRECTORY of the saved version. That of the newer one is deleted, or a retry would find it taken.

@@ -53,7 +53,11 @@ deb_installer() { echo dpkg --force-confold -i; }
 
 deb_verify() { dpkg --verify "$package"; }
 
-deb_remove() { dpkg -P "${kind#* }"; }
+deb_remove() { # Elasticsearch's postrm deletes the account and all logs, even older ones. dpkg has no option to skip it.
+    local script
+    script=$(dpkg-query --control-path "${kind#* }" postrm) && rm -f -- "$script"
+    dpkg -P "${kind#* }"
+}
 
 deb_lock_files() { printf '%s\n' "$DPKG_DATABASE/lock-frontend" "$DPKG_DATABASE/lock"; }
 

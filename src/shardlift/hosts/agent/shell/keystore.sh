@@ -1,9 +1,30 @@
 # --- the format of the keystore, which follows the version of the engine
 
+# Elasticsearch's packages convert a keystore as root. The tool refuses a file of another owner, and the new file gets
+# its group from the directory. With any other permissions than the package's, the script fails or locks the engine out.
+can_package_convert_keystore() {
+    as_engine test -g "$conf" &&
+        test "$(as_engine stat -L -c %u:%g -- "$conf/$product.keystore")" = "0:$(as_engine stat -c %g -- "$conf")"
+}
+
+hide_keystore() { # from the package, which then creates an empty one. `unhide_keystore` replaces that.
+    local file="$conf/$product.keystore"
+    test "$product" = elasticsearch && test "$(keystore)" = plain && ! can_package_convert_keystore || return 0
+    as_engine test -e "$file.shardlift-original" || as_writer "$conf" mv -T -- "$file" "$file.shardlift-original" ||
+        fail "cannot rename $file" "make $conf writable by the user $user or only by root, then try again"
+}
+
+unhide_keystore() {
+    local file="$conf/$product.keystore"
+    as_engine test ! -e "$file.shardlift-original" || as_writer "$conf" mv -fT -- "$file.shardlift-original" "$file" ||
+        fail "cannot rename $file.shardlift-original" "rename it to $file, then try again"
+}
+
 needs_new_keystore() { # An engine brings its keystore to the present format itself, if it may write to the folder.
     case $(keystore)-$kind in
     none-*) return 1 ;;
-    plain-*elasticsearch) return 1 ;; # the package has done it
+    # The package does not know a directory that only the unit specifies.
+    plain-*elasticsearch) test "$conf" != /etc/elasticsearch || ! can_package_convert_keystore || return 1 ;;
     esac
     # Root must find this very folder below, and not a link.
     ! as_engine test -w "$conf" && root_only "${conf%/*}"

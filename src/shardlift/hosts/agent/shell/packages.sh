@@ -53,14 +53,23 @@ unpack_package() { # ROOT
         fail "cannot unpack the package $package $version" "check the package and the disk at $STATE, then try again"
 }
 
+find_installer_java() { # Elasticsearch 6 bundles no JDK, and its scripts do not find the unit's. They run it as root.
+    local java
+    test "$package-${version%%.*}" = elasticsearch-6 || return 0
+    java=$(setting JAVA_HOME | sed 's,/*$,,' | plain_paths)
+    test -z "$java" || ! is_roots "$java/bin" || echo "$java"
+}
+
 run_installer() { # dpkg or rpm, not apt or dnf: they repair a half-installed package, and run no hooks of other programs
-    local installer cause status=0
-    installer=$(installation installer)
+    local installer java map_count cause status=0
+    installer=$(installation installer) java=$(find_installer_java) map_count=$(cat "$MAP_COUNT")
     # Some packages fail without an admin password, which only the demo configuration uses.
     # shellcheck disable=SC2086 # a command with options
-    patient env DEBIAN_FRONTEND=noninteractive DISABLE_INSTALL_DEMO_CONFIG=true \
+    patient env DEBIAN_FRONTEND=noninteractive DISABLE_INSTALL_DEMO_CONFIG=true ${java:+"JAVA_HOME=$java"} \
         OPENSEARCH_INITIAL_ADMIN_PASSWORD="$(cat /proc/sys/kernel/random/uuid)-Aa1" \
         sh -c 'umask 022 && exec "$@"' sh $installer "$(staged_file "$format")" || status=$?
+    # The scripts apply the package's sysctl file, which overrides the operator's numbered ones.
+    test "$(cat "$MAP_COUNT")" -ge "$map_count" || echo "$map_count" >"$MAP_COUNT"
     test "$status" != 0 || { printf '%s\n' "$output" && return; }
     printf '%s\n' "$output" | sed '/^Errors were encountered/,$d' >&2
     explain "$output"
@@ -69,9 +78,18 @@ run_installer() { # dpkg or rpm, not apt or dnf: they repair a half-installed pa
         "fix the cause, then try again"
 }
 
+set_aside_security_configuration() { # OpenSearch 1 has it among its programs, so each package replaces or deletes it
+    local directory="$home/plugins/opensearch-security/securityconfig"
+    as_engine test -d "$directory" || return 0
+    set_aside "$directory.tar" as_engine tar -C "$directory" --ignore-failed-read -cf - . ||
+        fail "cannot save $directory" "check the disk at $REPLACED, then try again"
+}
+
 replace_package() {
     test -e "$task/held" || ! installation is_held || installed_version | durable "$task/held"
+    set_aside_security_configuration
     guard_settings
+    is_saved_version || hide_keystore
     (run_installer) && return
     finish_package
     exit 1
@@ -79,6 +97,7 @@ replace_package() {
 
 finish_package() { # undo what `replace_package` needed, also after an interruption
     restore_settings
+    unhide_keystore
     test -e "$task/held" || return 0
     local version
     version=$(installed_version)

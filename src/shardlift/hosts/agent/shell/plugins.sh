@@ -50,13 +50,26 @@ complete_release() { # HOME CONFIGURATION: give an unpacked release the node's s
     done
 }
 
+while_owned_by_root() { # DIRECTORY COMMAND ...: nobody else can change the directory's entries while the command runs
+    local directory="$1" owner status=0
+    shift
+    root_only "$(above "$directory")" && test -d "$directory" && test ! -L "$directory" || return
+    owner=$(stat -c %u -- "$directory") && chown 0 -- "$directory" || return
+    root_only "$directory" && "$@" || status=$?
+    chown "$owner" -- "$directory"
+    return "$status"
+}
+
 remove_plugin() { # HOME NAME
     local part
     case $2 in '' | . | .. | */*) return 0 ;; esac
     for part in plugins bin; do
         test -d "$1/$part/$2" || continue # a file in bin is a program of the engine
         require_no_mount "$1/$part/$2"
-        as_writer "$1/$part" rm -rf --one-file-system -- "$1/$part/$2"
+        # OpenSearch's packages before 2.13 give these directories to the engine's user, who cannot delete a plugin of root.
+        as_writer "$1/$part" rm -rf --one-file-system -- "$1/$part/$2" 2>/dev/null ||
+            while_owned_by_root "$1" while_owned_by_root "$1/$part" rm -rf --one-file-system -- "$1/$part/$2" ||
+            echo "cannot delete $1/$part/$2" >&2
     done
 }
 

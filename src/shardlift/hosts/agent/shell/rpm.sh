@@ -35,11 +35,64 @@ rpm_inspect() { inspect_package; }
 rpm_default_data_path() { echo "/var/lib/$product"; }
 rpm_unpack() { unpack_package "$1"; }
 rpm_preflight() { preflight_package; }
-rpm_install() { install_package; }
 rpm_find_release() { find_package; }
 rpm_save() { save_package; }
 rpm_is_intact() { is_package_intact; }
-rpm_restore() { restore_package; }
+
+rpm_install() {
+    record_unprotected_files
+    install_package
+    restore_unprotected_files
+}
+
+rpm_restore() {
+    restore_package
+    record_unprotected_files
+    restore_unprotected_files
+}
+
+# --- OpenSearch before 2.14 does not mark its plugins' configuration as %config, so rpm overwrites the operator's edits
+
+list_unprotected_files() { # print the packaged digest and the name of each
+    test "$(readlink -f -- "/etc/$package")" = "$conf" || return 0
+    rpm -q --qf '[%{FILEFLAGS:fflags}:%{FILEDIGESTS} %{FILENAMES}\n]' "$package" |
+        sed -nE "s,^[^c:]*:([0-9a-f]{64}) /etc/$package/,\1 ,p"
+}
+
+record_unprotected_files() { # if the package database describes the saved version
+    test "$(installed_version) $(package_state)" = "$(cat "$task/$unit/version" 2>/dev/null) installed" || return 0
+    list_unprotected_files | durable "$task/$unit/unprotected" || fail "cannot write to $task" "check that disk, then try again"
+}
+
+was_edited() { # COPY of the saved configuration, NAME, packaged DIGEST
+    local file="$1/$2"
+    test "$(readlink -f -- "${file%/*}")" = "${file%/*}" || return 1
+    test -L "$file" || { test -f "$file" && test "$(sha256sum <"$file" | cut -c 1-64)" != "$3"; }
+}
+
+restore_unprotected_file() { # COPY NAME
+    local name="$2" default
+    if as_engine test ! -d "$(above "$conf/$name")"; then # the new release no longer has that plugin
+        test -L "$1/$name" || set_aside "$conf/$name" cat -- "$1/$name"
+        return
+    fi
+    # Without the new default in its place, the file gets its saved owner and mode again.
+    default=$(list_unprotected_files | awk -v name="$name" '$2 == name { print $1 }')
+    test -z "$default" || is_edited "$conf/$name" "$default" || in_configuration rm -f -- "$conf/$name" || return
+    ! must_restore "$1" "$name" || restore_entry "$1" "$name"
+}
+
+restore_unprotected_files() {
+    local copy digest file
+    test -s "$task/$unit/unprotected" || return 0
+    copy=$(readlink -f -- "$task/$unit")/configuration
+    unpack_saved_configuration "$copy"
+    while read -r digest file; do
+        ! was_edited "$copy" "$file" "$digest" || restore_unprotected_file "$copy" "$file" </dev/null ||
+            fail "cannot restore $conf/$file, which the package has overwritten" "check the permissions and the disk there, then try again"
+    done <"$task/$unit/unprotected"
+    rm -rf "$copy" "$task/$unit/unprotected"
+}
 
 # --- what packages.sh and sources.sh need of a package manager
 
@@ -53,7 +106,7 @@ rpm_installer() { echo rpm -U --oldpackage --replacepkgs; }
 
 rpm_verify() { rpm -V --nodeps --noscripts "$package"; }
 
-rpm_remove() { rpm -e "${kind#* }"; }
+rpm_remove() { rpm -e --nopostun "${kind#* }"; } # see `deb_remove`
 
 rpm_lock_files() { rpm --eval '%{_rpmlock_path}'; }
 

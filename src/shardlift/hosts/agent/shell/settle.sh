@@ -199,6 +199,11 @@ clear_data_path() { data=$1 && need_unlocked && { ! has_data_entries "$1" || del
 
 clear_logs() { as_engine find "$1" -maxdepth 1 -type f -user "$user" -delete; } # DIRECTORY that `settle` has created
 
+clear_analyzer_files() { # those that were written since `settle` installed the package, whose link leads to them
+    as_engine find "$home/data/" -maxdepth 1 -regextype posix-extended -regex "$ANALYZER_FILES" -type f \
+        -newermt "@$(stat -c %Y "$here/installed")" -delete 2>/dev/null
+}
+
 unsettle() { # The node has not stayed on this host: leave it as it was. But a shard copy could be the only one.
     here=$task/$unit
     look
@@ -221,6 +226,7 @@ unsettle() { # The node has not stayed on this host: leave it as it was. But a s
         ! is_roots "$(above "$path")" || test -L "$path" || give "$mode" "$owner" "$crowd" "$path"
     done <"$here/adopted"
     if test -e "$here/installed"; then
+        clear_analyzer_files
         installation remove >/dev/null 2>&1
         as_writer "$(above "$conf")" rmdir -- "$conf" 2>/dev/null
         if test -n "$(tar -tf "$here/before.tar")"; then # people had created the folder

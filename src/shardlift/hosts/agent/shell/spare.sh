@@ -62,6 +62,12 @@ survey_path() { # PATH: path PATH STATE FOLDER MOUNT TYPE empty|filled. FOLDER: 
     put path "$1" "$state" "$last" "${mount% *}" "${mount#* }" "$(has_files "$1" && echo filled || echo empty)"
 }
 
-has_files() { test -n "$(as_visitor "$1" find -H "$1" -name lost+found -prune -o ! -type d -print -quit 2>/dev/null)"; }
+# OpenSearch's packages and its Performance Analyzer put these switches into the default data path. They are not data.
+ANALYZER_FILES='.*/(performance_analyzer|rca|logging|batch_metrics|thread_contention_monitoring)_enabled\.conf(\.rpm[a-z]+)?'
+
+has_files() { # DIRECTORY
+    test -n "$(as_visitor "$1" find -H "$1" -regextype posix-extended -name lost+found -prune \
+        -o ! -type d ! -regex "$ANALYZER_FILES" -print -quit 2>/dev/null)"
+}
 
 has_package() { format=${kind%% *} && test "$(package_state 2>/dev/null)" = installed; } # that of `kind`, completely

@@ -1,0 +1,117 @@
+"""Real engines, installed and configured as the vendors' manuals describe, need no manual step."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from pathlib import Path
+
+import pytest
+from huaweicloudsdkcore.auth.credentials import BasicCredentials
+from huaweicloudsdkcss.v1 import (
+    CssClient,
+    UpdateAzByInstanceTypeReq,
+    UpdateAzByInstanceTypeRequest,
+    UpgradeDetailRequest,
+)
+
+from tests.hosts import archives
+from tests.hosts.books import HOSTS, SPARE, Books, create, install
+from tests.hosts.operators import operating
+from tests.hosts.rack import Rack, address
+from tests.hosts.upgrades import adopt, log_in, nothing_left, renew, start_times
+from tests.support.quick_start import command
+
+_FLAG = "-Dlog4j2.formatMsgNoLookups=true"
+_LARGE_HEAP = "-Xms3g\n-Xmx3g\n-XX:TieredStopAtLevel=1\n"
+_INSTALL_ELASTICSEARCH = f"""
+set -e
+echo 'deb [trusted=yes] file:/srv/share/repo-elastic ./' | sudo tee /etc/apt/sources.list.d/local.list
+sudo apt-get -qq update
+sudo apt-get -qqy install elasticsearch={archives.VERSION} </dev/null
+{archives.DISCARD_GENERATED_SECURITY}
+sudo tar -x --no-same-owner --no-overwrite-dir --exclude elasticsearch.service -C /etc/elasticsearch
+sudo chgrp -R elasticsearch /etc/elasticsearch
+sudo sed -i 's/^#ES_JAVA_OPTS=/ES_JAVA_OPTS="{_FLAG} -Dbooks.mark=own"/' /etc/default/elasticsearch
+sudo systemctl enable -q --now --no-block elasticsearch
+"""
+# The copy logs its JVM arguments, and then the heap that the JVM reports.
+_READ_LOG_OF_COPY = """
+log=/var/lib/shardlift-host/rehearsal/out
+until grep -qs 'heap size' $log || test -e /tmp/checked; do sleep 0.5; done
+grep -e 'heap size' -e 'JVM arguments' $log
+"""
+_ZONES = dict(zip(HOSTS, "abc", strict=True))
+_DOCUMENTS = 30
+
+
+def test_elasticsearch_with_a_large_heap_and_java_options_is_rehearsed(
+    rack: Rack, tmp_path: Path, fast_home: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    books = Books(rack, tmp_path, "elasticsearch", archives.VERSION, hosts=("h1",))
+    alone = {"discovery.seed_hosts": [address("h1")], "cluster.initial_master_nodes": ["h1"]}
+    books.boot(saved=False)
+    create(books, partial(archives.install_by, _INSTALL_ELASTICSEARCH, more=alone), _LARGE_HEAP)
+    assert books.call("GET", "/_cat/nodes?h=heap.max").text.strip() == "3gb"
+    started = start_times(books)
+    log_in(books, monkeypatch)
+    adopt(books, fast_home)
+    with ThreadPoolExecutor() as threads:
+        reading = threads.submit(rack.run, "h1", "sudo sh", _READ_LOG_OF_COPY.encode())
+        try:
+            output = command(fast_home, "check", "books", "--to", archives.TARGET, "--downtime", "--rehearse", "--json")
+        finally:
+            rack.run("h1", "touch /tmp/checked")
+    assert "heap size [512mb]" in reading.result()
+    assert "-Dbooks.mark=own" in reading.result()
+    findings = [one for one in json.loads(output)["findings"] if one["rule"] == "target_starts"]
+    assert [one for one in findings if "will change" not in one["reason"]] == []
+    rack.run("h1", "test -s /run/shardlift-rehearsed-elasticsearch.service")
+    assert start_times(books) == started
+
+
+def install_in_zone(rack: Rack, host: str, certs: Path, java: str) -> None:
+    settings = {"node.attr.zone": _ZONES[host], "cluster.routing.allocation.awareness.attributes": "zone"}
+    install(rack, host, certs, java, more=settings)
+
+
+def connect_sdk(home: Path) -> CssClient:
+    keys = json.loads(command(home, "credentials", "--json"))
+    credentials = BasicCredentials(keys["ak"], keys["sk"], keys["project_id"])
+    url = json.loads((home / "serve.json").read_text())["url"]
+    return CssClient.new_builder().with_credentials(credentials).with_endpoint(url).build()
+
+
+def test_a_zone_changes_through_the_sdk_with_the_default_data_path(
+    rack: Rack, tmp_path: Path, fast_home: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    books = Books(rack, tmp_path)
+    books.boot(saved=False)
+    create(books, install_in_zone)
+    books.call("PUT", "/books", {"settings": {"number_of_shards": 3, "number_of_replicas": 1}}).raise_for_status()
+    for number in range(_DOCUMENTS):
+        books.call("PUT", f"/books/_doc/{number}", {"title": f"book {number}"}).raise_for_status()
+    books.call("GET", "/_cluster/health?wait_for_status=green").raise_for_status()
+    renew(books, SPARE)
+    with operating(books, fast_home, monkeypatch) as operator:
+        operator.run("host", "add", "books", SPARE, "--zone", "d")
+        client = connect_sdk(fast_home)
+        cluster_id = json.loads(command(fast_home, "cluster", "show", "books", "--json"))["cluster_id"]
+        body = UpdateAzByInstanceTypeReq("c", "d", "az_migrate", "css_agency", indices_backup_check=False)
+        client.update_az_by_instance_type(UpdateAzByInstanceTypeRequest(cluster_id, "all", body))
+        task = operator.wait_for(lambda one: one["status"] != "RUNNING")
+        (detail,) = client.upgrade_detail(UpgradeDetailRequest(cluster_id, action_mode="AZ_MIGRATION")).detail_list
+        assert (detail.status, detail.execute_times) == ("SUCCESS", "1"), task["fail_message"]
+        asyncio.run(nothing_left(rack, (*HOSTS, SPARE)))
+    nodes = books.call("GET", "/_nodes").json()["nodes"].values()
+    assert {node["ip"]: node["attributes"]["zone"] for node in nodes} == {
+        address("h1"): "a",
+        address("h2"): "b",
+        address(SPARE): "d",
+    }
+    assert {"nodes", "performance_analyzer_enabled.conf"} <= {*rack.run(SPARE, "sudo ls /var/lib/opensearch").split()}
+    books.call("GET", "/_cluster/health?wait_for_status=green").raise_for_status()
+    books.call("POST", "/books/_refresh").raise_for_status()
+    assert books.call("GET", "/books/_count", host=SPARE).json()["count"] == _DOCUMENTS
