@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from shardlift.hosts.agent.node import NodeAgent, joined
+from shardlift.hosts.agent.node import Answer, NodeAgent, joined
 from shardlift.hosts.compose.container import Container
 from shardlift.hosts.compose.docker import LONG_TIMEOUT_S, Docker
 from shardlift.hosts.protocol import Completed
@@ -46,6 +46,14 @@ class Helper(NodeAgent):
     async def save_image(self, key: str, image_id: str) -> str:
         """Add an image to the rollback data, and return the digest of the archive."""
         return (await self._run_pipeline(_SAVE_IMAGE, ("save", image_id), "store-image", key)).decode().strip()
+
+    async def list_image(self, image_id: str) -> Answer:
+        """Return the manifest and the blobs of the archive that Docker exports. Stores nothing."""
+        return Answer(await self._run_pipeline(_SAVE_IMAGE, ("save", image_id), "list-image", "none"))
+
+    async def list_stored_image(self, key: str, digest: str) -> Answer:
+        """Return the manifest and the blobs of the archive in the rollback data."""
+        return await self.ask("list-stored-image", key, digest, timeout_s=LONG_TIMEOUT_S)
 
     async def load_image(self, key: str, digest: str) -> None:
         await self._run_pipeline(_LOAD_IMAGE, ("load",), "print-image", key, digest)

@@ -10,6 +10,7 @@ from shardlift.hosts.activity import doing
 from shardlift.hosts.agent.keeper import rollback_key
 from shardlift.hosts.compose.driver import ComposeDriver
 from shardlift.hosts.compose.helper import Helper
+from shardlift.hosts.compose.image_archive import find_defect, require_complete
 from shardlift.hosts.compose.rehearsal import ComposeRehearsal
 from shardlift.hosts.compose.state import State
 from shardlift.hosts.compose.switching import require_undoable, switch_back
@@ -22,6 +23,7 @@ class ComposeKeeper(ComposeDriver, Keeper):
 
     async def keep_problems(self, nodes: Collection[Node]) -> Mapping[str, str]:
         services, problems = self._services, {}
+        exportable: set[str] = set()
         for node in nodes:
             try:
                 with doing(node.name, "checking that it can store rollback data"):
@@ -33,6 +35,9 @@ class ComposeKeeper(ComposeDriver, Keeper):
                     argv = ("docker", "image", "inspect", "--format", "{{.Size}}", helper.container.image_id)
                     size = await services.docker.run(*argv, action="inspect the old image")
                     await helper.call("keepable", "none", size.decode().strip())
+                    if helper.container.image_id not in exportable:
+                        await self._require_exportable(helper)
+                        exportable.add(helper.container.image_id)
             except HostUnreachableError:
                 raise
             except DriverError as error:
@@ -52,6 +57,7 @@ class ComposeKeeper(ComposeDriver, Keeper):
             image_id = helper.container.image_id
             if image_id not in (await services.state.read()).archives:
                 digest = await helper.save_image(kept, image_id)
+                require_complete(helper.container.image, await helper.list_stored_image(kept, digest))
                 async with services.state.update() as state:
                     state.archives[image_id] = service, digest
 
@@ -112,6 +118,12 @@ class ComposeKeeper(ComposeDriver, Keeper):
         if state.upgrade is None:
             await services.images.remove_staged()
 
+    async def _require_exportable(self, helper: Helper) -> None:
+        """This reads the whole image, so it runs only for the image store that can lack layers."""
+        argv = ("docker", "info", "--format", "{{.DriverStatus}}")
+        if b"io.containerd.snapshotter" in await self._services.docker.run(*argv, action="identify the image store"):
+            require_complete(helper.container.image, await helper.list_image(helper.container.image_id))
+
     async def _open_helper(self, node: Node, *, create: bool = True) -> Helper:
         services, place = self._services, self._get_place(node)
         await services.pull_helper()
@@ -128,5 +140,8 @@ class ComposeKeeper(ComposeDriver, Keeper):
         if plan.old_image_id in state.archives:
             owner, digest = state.archives[plan.old_image_id]
             node = next(one for one in self._nodes if self._get_place(one).service == owner)
-            await (await self._open_helper(node)).load_image(state.kept[owner], digest)
+            helper, kept = await self._open_helper(node), state.kept[owner]
+            # Earlier releases stored archives without layers. Loading one would create an image that cannot start.
+            if not find_defect(await helper.list_stored_image(kept, digest)):
+                await helper.load_image(kept, digest)
         await services.images.require_old(plan.old_image, plan.old_image_id)

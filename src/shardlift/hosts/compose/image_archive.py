@@ -1,0 +1,46 @@
+"""Decides whether the output of `docker save` can recreate its image. Pure.
+
+With the containerd image store, a pull skips a layer that another image has already unpacked. The image then runs, and
+`docker save` succeeds, but the archive lacks its layers.
+"""
+
+from __future__ import annotations
+
+from pydantic import BaseModel, Field, TypeAdapter, ValidationError
+
+from shardlift.errors import DriverError
+from shardlift.hosts.agent.node import Answer
+from shardlift.text.remedy import advise
+
+_BLOBS = "blobs/sha256/"  # since Docker 25, and with the containerd store; older formats are complete or not written
+
+
+class _Entry(BaseModel):
+    config: str = Field(alias="Config")
+    layers: list[str] = Field(alias="Layers", min_length=1)
+
+
+_MANIFEST = TypeAdapter(list[_Entry])
+
+
+def find_defect(listing: Answer) -> str:
+    """Return what the archive lacks, or an empty string. `listing`: the output of the helper's verb `list-image`."""
+    try:
+        entries = _MANIFEST.validate_json(listing.text("manifest"))
+    except ValidationError:
+        entries = []
+    if not entries:
+        return "it lists no layers"
+    needed = {name for entry in entries for name in (entry.config, *entry.layers) if name.startswith(_BLOBS)}
+    intact = {row[0] for row in listing.rows("blob") if row[0] == _BLOBS + row[-1]}
+    return f"only {len(needed & intact)} of its {len(needed)} blobs are present and intact" if needed - intact else ""
+
+
+def require_complete(image: str, listing: Answer) -> None:
+    if defect := find_defect(listing):
+        raise DriverError(
+            f"Docker exports an incomplete archive of the image {image}: {defect}",
+            remedy=advise(
+                "export that image with `docker save` on another host, and import it here with `docker load`"
+            ),
+        )

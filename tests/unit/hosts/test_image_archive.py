@@ -1,0 +1,46 @@
+"""The helper container's program lists the output of `docker save`, and Shardlift finds what is missing from it."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import os
+import subprocess
+from collections.abc import Mapping
+from pathlib import Path
+
+import pytest
+
+from shardlift.hosts.agent.node import Answer
+from shardlift.hosts.agent.systemd import archive_of
+from shardlift.hosts.compose.helper import build_program
+from shardlift.hosts.compose.image_archive import find_defect
+
+_BLOBS = {f"blobs/sha256/{hashlib.sha256(content).hexdigest()}": content for content in (b"{}", b"base", b"engine")}
+_CONFIG, _BASE, _ENGINE = _BLOBS
+
+
+def build_manifest(config: str, *layers: str) -> dict[str, bytes]:
+    return {"manifest.json": json.dumps([{"Config": config, "RepoTags": None, "Layers": layers}]).encode() + b"\n"}
+
+
+@pytest.mark.parametrize(
+    ("files", "defect"),
+    [
+        pytest.param(_BLOBS | build_manifest(*_BLOBS, _BASE), "", id="repeated layer"),
+        pytest.param(
+            {"a.json": b"{}", "b/layer.tar": b"base"} | build_manifest("a.json", "b/layer.tar"), "", id="Docker 20"
+        ),
+        pytest.param(build_manifest(*_BLOBS), "only 0 of its 3", id="no blobs"),
+        pytest.param({_CONFIG: b"{}", _BASE: b"base"} | build_manifest(*_BLOBS), "only 2 of its 3", id="missing layer"),
+        pytest.param(_BLOBS | {_ENGINE: b"eng"} | build_manifest(*_BLOBS), "only 2 of its 3", id="corrupt layer"),
+        pytest.param(_BLOBS, "no layers", id="no manifest"),
+        pytest.param({"manifest.json": b"null"}, "no layers", id="empty manifest"),
+    ],
+)
+def test_an_archive_needs_every_blob_of_its_manifest(files: Mapping[str, bytes], defect: str, tmp_path: Path) -> None:
+    variables = {"DATA": str(tmp_path), "CONFIG": str(tmp_path)}
+    program = build_program("list-image", "none")
+    listing = subprocess.check_output(program, input=archive_of(files, 0o444), env=os.environ | variables)
+    found = find_defect(Answer(listing))
+    assert defect in found if defect else not found
