@@ -11,7 +11,7 @@ import subprocess
 import tempfile
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -29,7 +29,7 @@ mkdir -p "$0/etc" "$0/work" && mount -t overlay -o "lowerdir=/etc,upperdir=$0/et
 rm -rf /etc/docker && ip link set lo up
 grep -q ^sshd: /etc/passwd || echo sshd:x:65533:65534::/run/sshd:/bin/false >>/etc/passwd
 echo "ops:x:4321:4321::$0/ops:/bin/sh" >>/etc/passwd && echo ops:x:4321: >>/etc/group
-touch "$0/ready" && exec sleep infinity
+: >"$0/ready" && exec sleep infinity
 """
 
 
@@ -54,13 +54,20 @@ def find_programs() -> Path:
 
 @dataclass(frozen=True)
 class DockerEngine:
+    """Debian 12's Docker. `other_engines.py` has the variants."""
+
     home: Path
+
+    @property
+    def programs(self) -> str:
+        """The directories with its programs, in the format of PATH."""
+        return f"{find_programs()}/usr/bin:{find_programs()}/usr/sbin"
 
     @property
     def environment(self) -> dict[str, str]:
         """The variables with which `docker` reaches this engine, and no other."""
         return {
-            "PATH": f"{find_programs()}/usr/bin:{os.environ['PATH']}",
+            "PATH": f"{self.programs}:{os.environ['PATH']}",
             "DOCKER_HOST": f"unix://{self.home}/docker.sock",
             "DOCKER_CONFIG": str(self.home / "client"),
             "DOCKER_CONTEXT": "",
@@ -74,7 +81,7 @@ class DockerEngine:
     def run(self, *arguments: object, stdin: bytes = b"", cwd: Path | None = None, check: bool = True) -> str:
         """Run `docker`, and return its output and its errors."""
         result = subprocess.run(
-            [find_programs() / "usr/bin/docker", *map(str, arguments)], input=stdin, cwd=cwd, check=False,
+            ["docker", *map(str, arguments)], input=stdin, cwd=cwd, check=False,
             env=os.environ | self.environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, timeout=_TIMEOUT_S,
         )  # fmt: skip
         output = result.stdout.decode(errors="replace")
@@ -101,15 +108,18 @@ class DockerEngine:
 
     def boot(self) -> None:
         """Start Docker. Containers with a restart policy start with it."""
-        path = f"PATH={find_programs()}/usr/bin:{find_programs()}/usr/sbin:/usr/sbin:/usr/bin"
-        daemon = self.inside(
-            "env", "-i", path, "dockerd", "--host", f"unix://{self.home}/docker.sock", "--group=4321",
+        daemon = self.inside("env", "-i", f"PATH={self.programs}:/usr/sbin:/usr/bin", *self._prepare_daemon())
+        _start(self._group / "engine/daemon", *daemon, log=self.home / "engine.log")
+        self._wait_for(lambda: "Server:" in self.run("version", check=False))
+
+    def _prepare_daemon(self) -> tuple[object, ...]:
+        """Return the command that starts the daemon."""
+        return (
+            "dockerd", "--host", f"unix://{self.home}/docker.sock", "--group=4321",
             "--data-root", self.home / "data", "--cgroup-parent", f"/{self._group.name}/engine", "--dns=127.0.0.1",
             "--exec-opt", "native.cgroupdriver=cgroupfs", "--exec-root", f"/run/docker-{time.monotonic_ns()}",
             "--pidfile", f"/run/docker-{time.monotonic_ns()}.pid",
         )  # fmt: skip
-        _start(self._group / "engine/daemon", *daemon, log=self.home / "engine.log")
-        self._wait_for(lambda: "Server:" in self.run("version", check=False))
 
     def power_off(self) -> None:
         """Kill Docker and all containers without warning."""
@@ -121,16 +131,14 @@ class DockerEngine:
         _end(self._group)
         shutil.rmtree(self.home)
 
-    @contextmanager
-    def network(self) -> Iterator[None]:
+    def host_network(self) -> AbstractContextManager[None]:
         """Put this thread and its children on the network with the published ports and the SSH server."""
         (holder,) = _processes(self._group / "namespaces")
-        with Path("/proc/thread-self/ns/net").open() as own, Path(f"/proc/{holder}/ns/net").open() as ours:
-            _enter_network(ours.fileno())
-            try:
-                yield
-            finally:
-                _enter_network(own.fileno())
+        return join_network(holder)
+
+    def network(self) -> AbstractContextManager[None]:
+        """Put this thread and its children on the network with a route to the containers."""
+        return self.host_network()
 
     def _configure_ssh(self) -> Path:
         """Let the user `ops` log in. Its group has access to Docker."""
@@ -139,7 +147,7 @@ class DockerEngine:
         shutil.copy(key.with_suffix(".pub"), home / "authorized_keys")
         (home / "authorized_keys").chmod(0o644)
         os.chown(home / "ops", 4321, 4321)
-        variables = self.environment | {"PATH": f"{find_programs()}/usr/bin:/usr/bin:/bin"}
+        variables = self.environment | {"PATH": f"{self.programs}:/usr/bin:/bin"}
         (home / "sshd_config").write_text(
             f"ListenAddress 127.0.0.1\nHostKey {key}\nAuthorizedKeysFile {home}/authorized_keys\nStrictModes no\n"
             f"PidFile none\nSetEnv {' '.join(f'{name}={value}' for name, value in variables.items() if value)}\n"
@@ -158,13 +166,23 @@ class DockerEngine:
 
 
 @contextmanager
-def running_engine() -> Iterator[DockerEngine]:
+def join_network(pid: int) -> Iterator[None]:
+    with Path("/proc/thread-self/ns/net").open() as own, Path(f"/proc/{pid}/ns/net").open() as other:
+        _enter_network(other.fileno())
+        try:
+            yield
+        finally:
+            _enter_network(own.fileno())
+
+
+@contextmanager
+def running_engine(kind: type[DockerEngine] = DockerEngine) -> Iterator[DockerEngine]:
     """Yield a new engine. If DOCKER_TEST_DIR names one that is running, use that, so that its images are built once."""
     needs.root()
-    if reused := os.environ.get("DOCKER_TEST_DIR"):
+    if kind is DockerEngine and (reused := os.environ.get("DOCKER_TEST_DIR")):
         yield DockerEngine(Path(reused))
         return
-    engine = DockerEngine(Path(tempfile.mkdtemp(prefix="shardlift-docker-")))
+    engine = kind(Path(tempfile.mkdtemp(prefix="shardlift-docker-")))
     engine.home.chmod(0o755)
     try:
         engine.create()

@@ -23,7 +23,18 @@ _TIMEOUT_S = 60.0
 _HTTP_PORTS = range(9200, 9300)
 _OTHER_PRODUCTS = ("wazuh", "datanode", "graylog")  # they bundle an engine, and have versions of their own
 _BY_URL = "adopt the cluster by its URL without --compose, and upgrade it with --by-hand or --host-command"
+SEPARATE_PROJECTS = (
+    "recreate the other project's containers from a copy of the files in another directory. Keep its project name, and "
+    "make the paths of its bind mounts absolute, so that it keeps its data"
+)
+_GONE = re.compile(r"(?i)is not running|is restarting|no such container")
 _PATH_OPTION = re.compile(r"-D(?:es|opensearch)\.path\.(home|conf)=(\S+)")
+# A container can share its process namespace. Only its own processes have its root mount.
+_LIST_PROCESSES = """read -r own </proc/self/mountinfo || exit
+for process in /proc/[0-9]*; do
+    read -r mount <"$process/mountinfo" && test "$mount" = "$own" && cat "$process/cmdline"
+done 2>/dev/null
+exit 0"""
 # The lock files that the engine has open prove its data paths. In a container, only its own user can list them.
 _FIND_LOCKS = """users=$(id -u):$(id -g)
 test "$(id -u)" != 0 || users=$(stat -c %u:%g /proc/[0-9]* 2>/dev/null | sort -u)
@@ -69,10 +80,7 @@ def list_label_files(container: Container) -> tuple[tuple[str, ...], tuple[str, 
 
 async def probe_node(docker: Docker, container: Container) -> ComposeNode | None:
     """Return the node that a running container has, or None. A setup service can have the same image, but no node."""
-    processes = await docker.call(("docker", "top", container.id, "-o", "pid,args", "ww"))
-    if processes.code and not re.search(r"(?i)is not running|is restarting|no such container", processes.stderr):
-        raise build_error(f"cannot list the processes of {container.service}", processes)
-    paths = dict(_PATH_OPTION.findall(processes.stdout.decode(errors="replace")))
+    paths = dict(_PATH_OPTION.findall(await _list_processes(docker, container)))
     if "home" not in paths:
         return None
     argv = ("docker", "exec", container.id, "sh", "-c", _FIND_LOCKS)
@@ -88,6 +96,22 @@ async def probe_node(docker: Docker, container: Container) -> ComposeNode | None
         )
     config, data_paths = paths.get("conf", f"{paths['home']}/config"), tuple(sorted({path for _, path in locks}))
     return ComposeNode(container.service, ports[0], paths["home"], config, data_paths, locks[0][0])
+
+
+async def _list_processes(docker: Docker, container: Container) -> str:
+    """Return the command lines in a container. Empty if it has stopped, or has no shell and so no supported node.
+
+    `docker top` starts nothing in the container, but fails on rootless Docker without a delegated control group.
+    """
+    result = await docker.call(("docker", "top", container.id, "-o", "pid,args", "ww"))
+    if result.code:
+        result = await docker.call(("docker", "exec", container.id, "sh", "-c", _LIST_PROCESSES))
+    output = result.stdout.decode(errors="replace").replace("\0", " ")
+    if not result.code:
+        return output
+    if _GONE.search(result.stderr) or "executable file not found" in output + result.stderr:
+        return ""
+    raise build_error(f"cannot list the processes of {container.service}", result)
 
 
 async def detect_scheme(docker: Docker, service: str, port: int) -> str:
@@ -115,6 +139,15 @@ async def _open_docker(host: SshHost, requested: ComposeProject) -> tuple[Docker
     direct = await host.run(info, timeout_s=_TIMEOUT_S)
     project = replace(requested, sudo="permission denied" in (direct.stderr + direct.stdout.decode()).lower())
     docker = Docker(host, project, retry_s=0)
+    # Podman identifies itself in this way both as the server and as the `docker` command.
+    if b"Podman Engine" in (await docker.call(("docker", "version"))).stdout:
+        raise UsageError(
+            f"the container engine on {host.name} is Podman, which is not supported: it has no stable engine ID, so "
+            "Shardlift cannot verify that its commands reach the adopted project",
+            field="--compose",
+            value=requested.directory,
+            remedy=_BY_URL,
+        )
     docker_id = (await docker.run(*info, action="access Docker")).decode().strip()
     options = await docker.call(("docker", "compose", "--help"))
     if b"--dry-run" not in options.stdout:
@@ -154,7 +187,11 @@ def _require_supported(containers: Sequence[Container], nodes: Sequence[ComposeN
             "start the node's service, and wait until it is listening",
         )
     if len(names := sorted({one.get_label("project") for one in containers})) > 1:
-        raise refuse(f"several projects run from {directory}: {some(names)}", "give each project its own directory")
+        raise refuse(
+            f"several projects run from {directory}: {some(names)}. They share the files that Shardlift edits, so "
+            "upgrading one would also change the others at their next start",
+            SEPARATE_PROJECTS,
+        )
     if replicated := [name for name, count in Counter(node.service for node in nodes).items() if count > 1]:
         raise refuse(
             f"the service {some(replicated)} has several replicas, which Compose cannot upgrade one at a time",

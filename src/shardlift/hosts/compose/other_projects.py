@@ -1,0 +1,41 @@
+"""Finds other Compose projects that read the files of an upgrade. Their next `up -d` would apply its edits."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Collection
+
+from shardlift.hosts.compose.container import LABEL, Container
+from shardlift.hosts.compose.discovery import SEPARATE_PROJECTS, list_label_files
+from shardlift.hosts.compose.docker import Docker
+from shardlift.hosts.compose.findings import block
+from shardlift.model import Finding
+from shardlift.text.readable import some
+
+
+async def check_other_projects(
+    docker: Docker, edited: Collection[str], images: Collection[str]
+) -> AsyncIterator[Finding]:
+    """Yield a finding for each such project, even if it is stopped. `images`: the nodes' current images."""
+    readers: dict[str, set[str]] = {}
+    for container in await docker.list_containers(f"label={LABEL}oneoff=False"):
+        if (name := container.get_label("project")) != docker.project.name:
+            readers.setdefault(name, set()).update(_list_inputs(container, images))
+    if not readers:
+        return
+    paths = sorted(set(edited).union(*readers.values()))
+    output = await docker.run("readlink", "-mz", "--", *paths, action="resolve the paths of the Compose files")
+    real = dict(zip(paths, output.split(b"\0"), strict=False))
+    for name, inputs in sorted(readers.items()):
+        if shared := sorted(path for path in edited if real[path] in {real[one] for one in inputs}):
+            reason = "another project shares files that the upgrade edits, so its next start would also be an upgrade"
+            yield block("", reason, f"the project {name} uses {some(shared)}", SEPARATE_PROJECTS)
+
+
+def _list_inputs(container: Container, images: Collection[str]) -> tuple[str, ...]:
+    """Return the files that can determine its image. An environment file counts only if it runs a node's tag."""
+    files, env_files = list_label_files(container)
+    if "shardlift.sandbox" in container.labels:
+        return ()
+    if container.image.rpartition(":")[2] not in {image.rpartition(":")[2] for image in images}:
+        return files
+    return *files, *(env_files or [f"{container.get_label('project.working_dir')}/.env"])

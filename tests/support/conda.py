@@ -1,0 +1,20 @@
+"""Installs programs from conda-forge."""
+
+from __future__ import annotations
+
+import subprocess
+import tempfile
+from pathlib import Path
+
+from tests.support import needs
+
+_DOWNLOAD_S = 900
+
+
+def install_package(package: str, prefix: Path) -> None:
+    """Install a package and its dependencies in a new or empty directory."""
+    if prefix.exists():
+        prefix.rmdir()
+    with tempfile.TemporaryDirectory() as root:
+        command = [needs.micromamba(), "create", "-qy", "-r", root, "-p", str(prefix), "-c", "conda-forge", package]
+        subprocess.run(command, check=True, timeout=_DOWNLOAD_S, stdout=subprocess.DEVNULL)
