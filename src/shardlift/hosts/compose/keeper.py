@@ -14,6 +14,7 @@ from shardlift.hosts.compose.image_archive import find_defect, require_complete
 from shardlift.hosts.compose.rehearsal import ComposeRehearsal
 from shardlift.hosts.compose.state import State
 from shardlift.hosts.compose.switching import require_undoable, switch_back
+from shardlift.hosts.compose.verification import verify_dashboards, verify_node_recovery
 from shardlift.hosts.protocol import HostUnreachableError, Keeper
 from shardlift.model import Node, Rehearsal, Version
 
@@ -71,6 +72,8 @@ class ComposeKeeper(ComposeDriver, Keeper):
         upgrade = await self._require_upgrade(key)
         await require_undoable(self._services, upgrade)
         place, state = self._get_place(node), await self._services.state.read()
+        await verify_node_recovery(self._services, place.service)
+        await verify_dashboards(self._services, upgrade.dashboards.keys() & upgrade.switched)
         await self._load_old_image(state, place.service)
         plan = state.find_plan(place.service)
         return None if plan is None else await self._services.images.read_version(plan.old_image_id, place.home)
@@ -114,7 +117,7 @@ class ComposeKeeper(ComposeDriver, Keeper):
             state.returned.pop(service, None)
             state.archives = {image: place for image, place in state.archives.items() if place[0] != service}
             if not state.kept and state.upgrade is not None and state.upgrade.key == key:
-                state.upgrade = None
+                state.upgrade, state.definitions = None, {}
         if state.upgrade is None:
             await services.images.remove_staged()
 
