@@ -52,7 +52,7 @@ _REPLACE = {
     "rpm": f"sudo SYSTEMD_OFFLINE=1 dnf -qy install opensearch-{TARGET}",
     "archive": f"""
 sudo tar -xzf $releases/{archive_name("opensearch", TARGET)} -C /opt --no-same-owner
-sudo chown opensearch: /opt/opensearch-{TARGET}/logs
+sudo chown opensearch:opensearch /opt/opensearch-{TARGET}/logs
 sudo ln -sfn opensearch-{TARGET} /opt/opensearch
 """,
 }
@@ -63,7 +63,7 @@ sudo mkdir /etc/opensearch
 sudo tar x -C /etc/opensearch
 {install}
 sudo find /etc/opensearch '(' -name '*.dpkg-dist' -o -name '*.rpmnew' ')' -delete
-sudo chown -R opensearch: /etc/opensearch; sudo chmod -R go= /etc/opensearch
+sudo chown -R opensearch:opensearch /etc/opensearch; sudo chmod -R go= /etc/opensearch
 {prepare}
 sudo systemctl enable -q --now --no-block opensearch
 """

@@ -57,7 +57,7 @@ touch {RENEWED}/esnode.pem {RENEWED}/esnode-key.pem
 put {RENEW} '#!/bin/sh\ncp -r --preserve=mode,ownership {RENEWED}/. {CONFIG}' && chmod +x {RENEW}
 
 # The owners and modes that each package installation sets.
-chown -R opensearch: /data /var/lib/opensearch {CONFIG} /srv/managed {RENEWED}
+chown -R opensearch:opensearch /data /var/lib/opensearch {CONFIG} /srv/managed {RENEWED}
 chmod -R u=rwX,g=rX,o= {CONFIG} {RENEWED}
 END
 """

@@ -44,7 +44,6 @@ def test_missing_programs_block_only_the_tasks_that_need_them(
     books = create_fake_cluster(rack, tmp_path, "rpm", 1)
     rack.run("h1", "sudo sh", _UNINSTALL_CPIO.encode())
     rack.run("h1", "sudo mv /usr/bin/tar /usr/bin/cmp /root")
-    monkeypatch.setenv("COLUMNS", "80")
     with operating(books, fast_home, monkeypatch) as operator:
         assert "missing programs cmp, cpio, tar" in operator.run("cluster", "inspect", "books")
         (host,) = json.loads(operator.run("cluster", "inspect", "books", "--json")).values()

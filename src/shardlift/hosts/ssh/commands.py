@@ -36,6 +36,7 @@ _SHOWN = 100
 _FACTS = re.compile(rb"(?:[a-z0-9_]+\t[^\n]*\n)*")
 
 _SUDO = ("env", "LC_ALL=C", "sudo")
+_READ_PASSWORD = ("-k", "--stdin")  # `env` of older uutils would take -S for its own option
 _PROMPT = "shardlift-sudo-password:"
 _NEEDS_PASSWORD = re.compile(r"^sudo.*: (a password|interactive authentication) is required", re.MULTILINE)
 _FORBIDDEN = re.compile(
@@ -107,6 +108,7 @@ class _SudoPassword:
                         remedy=advise("correct it, or use sudo without a password: {}", _SUDOERS),
                     )
                     raise self._refusal
+                await host.require_intact_input(self._password)
                 self._accepted.add(host.name)
         return self._password
 
@@ -138,7 +140,7 @@ class SshHost:
         first = b""
         if root and await self._connections.user(self.name) != "root":
             first = f"{await self._password.checked(self)}\n".encode() if self._needs_password else b""
-            argv = (*_SUDO, *(("-k", "-S", "-p", "") if first else ("-n",)), "--", *argv)
+            argv = (*_SUDO, *((*_READ_PASSWORD, "-p", "") if first else ("-n",)), "--", *argv)
         ours, theirs = socket.socketpair()
         try:
             ours.sendall(first)
@@ -154,7 +156,7 @@ class SshHost:
 
         sudo gets the password only if it asks for it. `-k` makes it ask even if it has just accepted one.
         """
-        options = ("-n",) if password is None else ("-k", "-S", "-p", _PROMPT)
+        options = ("-n",) if password is None else (*_READ_PASSWORD, "-p", _PROMPT)
         answer = None if password is None else (_PROMPT, password)
         done = await self._execute((*_SUDO, *options, *arguments), stdin, answer)
         if done.stderr.startswith("env:"):  # it did not find sudo
@@ -168,6 +170,16 @@ class SshHost:
         if done.code == 1 and (said := _FORBIDDEN.search(done.stderr)):
             raise DriverError(f"sudo on {self.name} refuses a command: {said[0]}", remedy=_SUDOERS)
         return done
+
+    async def require_intact_input(self, password: str) -> None:
+        """Raise DriverError if sudo reads beyond the password, which it has accepted. Early releases of sudo-rs do."""
+        argv = ("sh", "-c", '"$@" && tail -n 1', "sh", *_SUDO, *_READ_PASSWORD, "-v")
+        done = await self._execute(argv, f"{password}\ninput\n".encode())
+        if done.code == 0 and not done.stdout:
+            raise DriverError(
+                f"sudo on {self.name} discards a command's input when it reads a password",
+                remedy=advise("update sudo-rs, or use sudo without a password: {}", _SUDOERS),
+            )
 
     async def _execute_as_root(self, argv: Sequence[str], stdin: bytes) -> Completed:
         if await self._connections.user(self.name) == "root":

@@ -1,0 +1,81 @@
+"""An upgrade and its rollback work on other systems than Debian 12. The engine is `tests/hosts/fake_engine.py`."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from shardlift.hosts.agent.compatibility import AGENT
+from shardlift.hosts.agent.systemd import program
+from tests.engine.secured import LOGIN
+from tests.hosts.fake_cluster import TARGET, add_fake_images
+from tests.hosts.operators import operating
+from tests.hosts.packages import fakes
+from tests.hosts.rack import Rack, temporary_rack
+from tests.hosts.systems import build_debian_13, build_uutils_system
+from tests.hosts.untidy import DATA, create_untidy_cluster
+from tests.hosts.upgrades import node_ids, versions_of
+from tests.real.hosts.test_recovery_contract import assert_recovered, record_hosts, use_new_version
+from tests.support import needs
+from tests.support.quick_start import command
+
+# What these commands must print on each system.
+_SOFTWARE = {
+    "debian-13": {"cat /etc/os-release": 'VERSION_ID="13"', "systemctl show -p Version": "=257", "apt -v": "apt 3."},
+    "uutils": {"sudo --version 2>&1": "sudo-rs"}
+    | {
+        f"dpkg -S $(readlink -f /usr/bin/{name})": "rust-coreutils"
+        for name in ("chown", "date", "sha256sum", "sort", "stat", "timeout")
+    },
+}
+
+
+@pytest.fixture
+def other_rack(system: str) -> Iterator[Rack]:
+    needs.root()
+    fakes()
+    with temporary_rack(1, build_uutils_system() if system == "uutils" else build_debian_13()) as rack:
+        yield rack
+
+
+@pytest.mark.parametrize("system", _SOFTWARE)
+def test_upgrade_and_rollback(
+    system: str, other_rack: Rack, tmp_path: Path, fast_home: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    rack = other_rack
+    books = create_untidy_cluster(rack, tmp_path, "deb", 1)
+    for query, expected in _SOFTWARE[system].items():
+        assert expected in rack.run("h1", query)
+    rack.run("h1", "sudo rm -f /usr/sbin/sendmail")  # or sudo mails root when `sudo -n` needs a password
+    find_segments = f"sudo find '{DATA}/nodes' -name '*.cfs'"
+    segments = rack.run("h1", f"{find_segments} -exec md5sum {{}} +")
+    assert segments
+    (password := tmp_path / "sudo-password").write_text("secret")
+    with operating(books, fast_home, monkeypatch) as operator:
+        add_fake_images(fast_home)
+        operator.run("cluster", "forget", "books")
+        adopt = ("cluster", "adopt", "books", books.url, "--user", LOGIN[0], "--ca", str(books.ca), "--ssh", "opw@")
+        adopt += ("--sudo-password-file", str(password))
+        if system == "uutils":  # this release of sudo-rs works only without a password
+            assert "discards a command's input" in operator.run(*adopt, code=1)
+            rack.run("h1", f"sudo tee {AGENT} >/dev/null && sudo chmod 755 {AGENT}", program())
+            sudoers = command(fast_home, "host", "sudoers", "--user", "opw")
+            rack.run("h1", "sudo tee /etc/sudoers.d/shardlift", sudoers.encode())
+        operator.run(*adopt)
+        before, ids = record_hosts(books), node_ids(books)
+        (host,) = json.loads(operator.run("cluster", "inspect", "books", "--json")).values()
+        assert not host["missing_programs"]
+        assert host["certificates"]
+        assert all(host["certificates"].values())
+
+        assert "the copy started in" in operator.run("upgrade", "books", "--to", TARGET, "--downtime", "--watch")
+        assert versions_of(books) == [TARGET]
+        use_new_version(books, "h1")
+        rack.run("h1", f"{find_segments} -delete")  # as a merge does
+        operator.run("task", "rollback", "books", "--yes", "--watch")
+        assert_recovered(books, before, "h1")
+    assert node_ids(books) == ids
+    assert rack.run("h1", f"{find_segments} -exec md5sum {{}} +") == segments
