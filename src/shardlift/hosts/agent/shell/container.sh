@@ -66,10 +66,7 @@ print_fingerprint() {
 
 list_metadata_times() { find "$1/_state" "$1/nodes/0/_state" -type f -printf '%p %s %T@\n' 2>/dev/null | sort; } # DIRECTORY
 
-require_emptiable() { # DIRECTORY
-    require_no_mount_in_entries "$1"
-    test ! -e "$1/nodes/1" || fail "$1 contains the data of several nodes" "give each node its own volume"
-}
+require_emptiable() { require_movable "$1" && require_no_linked_entry "$1"; } # DIRECTORY
 
 empty_data_path() { # DIRECTORY
     local data="$1"

@@ -32,6 +32,18 @@ require_no_mount_in_entries() { # DIRECTORY
     for entry in $DATA_ENTRIES; do require_no_mount "$1/$entry"; done
 }
 
+require_movable() { # DIRECTORY
+    require_no_mount_in_entries "$1"
+    as_engine test ! -e "$1/nodes/1" ||
+        fail "$1 contains the data of several nodes" "give each node its own data path, and remove nodes/1"
+}
+
+require_no_linked_entry() { # DIRECTORY: an emptied node would find a dangling link, or fill a different disk
+    local link
+    link=$(as_engine find "$1/nodes" "$1/indices" -maxdepth 2 -type l -print -quit 2>/dev/null)
+    test -z "$link" || fail "$link is a symbolic link inside the node's data" "set path.data to the real directory"
+}
+
 has_data_entries() { # DIRECTORY
     # shellcheck disable=SC2086 # several names
     as_engine sh -c 'top=$1 && shift; for entry; do ! test -e "$top/$entry" || exit 0; done; exit 1' sh "$1" $DATA_ENTRIES

@@ -52,18 +52,6 @@ require_no_data() { # DIRECTORY without proof
         "start the node; or, if that is its data path, move these entries out of it: $DATA_ENTRIES. Then try again"
 }
 
-require_movable() { # DIRECTORY
-    require_no_mount_in_entries "$1"
-    as_engine test ! -e "$1/nodes/1" ||
-        fail "$1 contains the data of several nodes" "give each node its own data path, and remove nodes/1"
-}
-
-require_no_linked_entry() { # DIRECTORY: an emptied node would find a dangling link, or fill a different disk
-    local link
-    link=$(as_engine find "$1/nodes" "$1/indices" -maxdepth 2 -type l -print -quit 2>/dev/null)
-    test -z "$link" || fail "$link is a symbolic link inside the node's data" "set path.data to the real directory"
-}
-
 check_data_paths() { # LIST: fail if the node cannot be emptied
     for_each_path "$1" require_movable
     for_each_path "$(configured_data_paths)" require_no_linked_entry
