@@ -15,6 +15,7 @@ from shardlift.hosts.compose.drift import check_drift
 from shardlift.hosts.compose.file_edit import File
 from shardlift.hosts.compose.findings import block, warn
 from shardlift.hosts.compose.image_edits import split_image
+from shardlift.hosts.compose.other_projects import check_other_projects
 from shardlift.hosts.compose.project import Sources, find_file
 from shardlift.hosts.compose.services import Services
 from shardlift.hosts.compose.sidecars import check_sidecars
@@ -133,6 +134,9 @@ async def check_node_drift(
 async def check_writable(services: Services, sources: Sources, upgrade: Upgrade) -> AsyncIterator[Finding]:
     edits = [*(edit for plan in upgrade.plans.values() for edit in plan.edits), *upgrade.final.edits]
     files = {edit.file for edit in edits} | {File(find_file(sources.files, service).name) for service in upgrade.nodes}
+    images = [plan.old_image for plan in upgrade.nodes.values()]
+    async for finding in check_other_projects(services.docker, [one.path for one in files if not one.volume], images):
+        yield finding
     for file in sorted(files, key=str):
         if not await services.project.is_writable(file):
             yield block(
