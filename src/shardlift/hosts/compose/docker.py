@@ -13,7 +13,7 @@ from typing import Any
 
 from shardlift.errors import DriverError
 from shardlift.hosts.compose.container import LABEL, SECRET_LENGTH_MIN, Container
-from shardlift.hosts.compose.invocation import Invocation, build_invocation, build_model_invocation
+from shardlift.hosts.compose.invocation import ALL_PROFILES, Invocation, build_invocation, build_model_invocation
 from shardlift.hosts.compose.variables import advise_variables
 from shardlift.hosts.configuration.change import shown
 from shardlift.hosts.protocol import Completed, HostUnreachableError
@@ -103,14 +103,14 @@ class Docker:
     async def recreate(self, service: str, *options: str, start: bool) -> None:
         """Bring the service's container in line with the files. Anonymous volumes are kept. `options`: of `up`."""
         up = ("up", "--detach" if start else "--no-start", "--no-deps", "--no-build", "--pull", "missing", *options)
-        invocation = build_invocation(self.project, (*up, service), detached=True)
+        invocation = build_invocation(self.project, (ALL_PROFILES, *up, service), detached=True)
         await self.run_compose(invocation, action=f"recreate {service}", timeout_s=LONG_TIMEOUT_S)
 
     async def would_recreate(self, *services: str) -> bool:
         """Whether `up -d` would replace or remove a container of these services. `config --hash` is unreliable."""
         dry_run = ("--dry-run", "up", "--no-start", "--no-deps", "--no-build", "--pull", "never", *services)
         action = f"check the files of {', '.join(services)}"
-        result = await self.run_compose(build_invocation(self.project, dry_run), action=action)
+        result = await self.run_compose(build_invocation(self.project, (ALL_PROFILES, *dry_run)), action=action)
         return _CHANGES_CONTAINER.search(result.stdout.decode(errors="replace") + result.stderr) is not None
 
     async def run_model(self, name: str, model: Mapping[str, Any], *arguments: str, action: str) -> None:

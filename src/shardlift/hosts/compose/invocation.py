@@ -18,6 +18,8 @@ from typing import Any
 from shardlift.model.access import DOCKER_CLIENT_VARIABLES, ComposeProject
 
 INHERITED_VARIABLES = ("HOME", "USER", *DOCKER_CLIENT_VARIABLES)
+# Containers do not record their profiles. This starts nothing, because commands that change containers name them.
+ALL_PROFILES = "--profile=*"
 _RUN_INPUT = 'eval "$(cat)"'
 _CLEAR_ENVIRONMENT = rf"""for name in $(env | sed -n 's/^\([A-Za-z_][A-Za-z0-9_]*\)=.*/\1/p'); do
     case $name in {" | ".join(INHERITED_VARIABLES)}) ;; *) command unset "$name" 2>/dev/null ;; esac
@@ -90,8 +92,7 @@ def _prepare(project: ComposeProject, directory: str) -> Iterator[str]:
 
 
 def _list_options(project: ComposeProject, root: str = "") -> Iterator[str]:
-    """All profiles are enabled, because containers do not record them. Commands that change something name services."""
-    yield from ("--ansi", "never", "--profile", "*", "--project-name", project.name)
+    yield from ("--ansi", "never", "--project-name", project.name)
     yield from ("--project-directory", root + project.directory)
     for option, paths in (("--file", project.files), ("--env-file", project.env_files)):
         for path in paths:

@@ -6,6 +6,7 @@ import hashlib
 import json
 import posixpath
 import re
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
@@ -14,7 +15,7 @@ from shardlift.errors import DriverError
 from shardlift.hosts.compose.compose_file import ComposeFile, list_includes
 from shardlift.hosts.compose.docker import Docker, build_error
 from shardlift.hosts.compose.file_edit import File, FileEdit
-from shardlift.hosts.compose.invocation import build_invocation, build_preview_invocation, name_mirror
+from shardlift.hosts.compose.invocation import ALL_PROFILES, build_invocation, build_preview_invocation, name_mirror
 from shardlift.hosts.compose.variables import parse_env_file
 
 Model = Mapping[str, Any]
@@ -94,22 +95,30 @@ class Project:
     async def preview(self, *, undo: Sequence[FileEdit] = (), apply: Sequence[FileEdit] = ()) -> Model:
         """Return the model that Compose will resolve after `rewrite`. Changes no file.
 
-        If the profiles cannot be resolved together, the model has only the services in use.
+        If the profiles cannot be resolved together, the model has only the profiles in use.
         """
         undo, apply = ([edit for edit in edits if not edit.file.volume] for edits in (undo, apply))
         texts = {file.path: after for file, before, after in await self._plan_rewrite(undo, apply) if after != before}
         try:
-            return await self._resolve(texts)
+            return await self._resolve(texts, ALL_PROFILES)
         except DriverError as error:
             if not _PROFILE_ERROR.search(error.message):
                 raise
+        return await self._resolve(texts, *(f"--profile={name}" for name in await self._list_used_profiles()))
+
+    async def _list_used_profiles(self) -> set[str]:
+        """For each service with a container, return its profile with the fewest services that have none."""
         used = {one.service for one in await self._docker.list_services()}
         used |= {node.service for node in self._docker.project.nodes.values()}
-        defined = {name for file in await self.read_compose_files() for name in file.resolve("services") or ()}
-        return await self._resolve(texts, *sorted(used & defined))
+        profiles: dict[str, list[str]] = {}
+        for file in await self.read_compose_files():
+            for service in file.resolve("services") or ():
+                profiles.setdefault(service, []).extend(file.resolve("services", service, "profiles") or ())
+        unused = Counter(name for service in profiles.keys() - used for name in profiles[service])
+        return {min(names, key=lambda name: unused[name]) for service in used if (names := profiles.get(service))}
 
-    async def _resolve(self, texts: Mapping[str, str], *services: str) -> Model:
-        project, mirror, arguments = self._docker.project, name_mirror(), ("config", "--format", "json", *services)
+    async def _resolve(self, texts: Mapping[str, str], *options: str) -> Model:
+        project, mirror, arguments = self._docker.project, name_mirror(), (*options, "config", "--format", "json")
         if texts:
             texts = await self._redirect_includes(texts, mirror)
             invocation = build_preview_invocation(project, mirror, texts, arguments)
