@@ -24,8 +24,9 @@ _HTTP_PORTS = range(9200, 9300)
 _OTHER_PRODUCTS = ("wazuh", "datanode", "graylog")  # they bundle an engine, and have versions of their own
 _BY_URL = "adopt the cluster by its URL without --compose, and upgrade it with --by-hand or --host-command"
 SEPARATE_PROJECTS = (
-    "recreate the other project's containers from a copy of the files in another directory. Keep its project name, and "
-    "make the paths of its bind mounts absolute, so that it keeps its data"
+    "check that the other project's data is on volumes or bind mounts, then recreate its containers from a copy of "
+    "the files in another directory. To keep that data, keep the project name, and give each bind mount its current "
+    "absolute path"
 )
 _GONE = re.compile(r"(?i)is not running|is restarting|no such container")
 _PATH_OPTION = re.compile(r"-D(?:es|opensearch)\.path\.(home|conf)=(\S+)")

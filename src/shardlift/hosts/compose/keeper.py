@@ -145,6 +145,8 @@ class ComposeKeeper(ComposeDriver, Keeper):
             node = next(one for one in self._nodes if self._get_place(one).service == owner)
             helper, kept = await self._open_helper(node), state.kept[owner]
             # Earlier releases stored archives without layers. Loading one would create an image that cannot start.
-            if not find_defect(await helper.list_stored_image(kept, digest)):
+            if find_defect(await helper.list_stored_image(kept, digest)):
+                await helper.call("verify-image", kept, digest)  # reports an archive that was damaged later
+            else:
                 await helper.load_image(kept, digest)
         await services.images.require_old(plan.old_image, plan.old_image_id)
