@@ -25,11 +25,11 @@ from shardlift.errors import EngineError
 from shardlift.model import Observation, RepositorySeen, SnapshotSeen, SnapshotState
 from shardlift.model.abandoned_history import AbandonedHistory, affected_since, locate, mark_unsafe
 from shardlift.model.backups import Mount, Restore, mounts, with_backups
-from shardlift.model.repository_probe import PROBE, build_probe, is_read_only
+from shardlift.model.repository_probe import PROBE, ProbeError, build_probe, is_read_only
 from shardlift.model.verification import NO_VERIFICATIONS, Verifications, describe_unshared
 from shardlift.system.cache import Cache
 from shardlift.system.deadlines import active_timeout
-from shardlift.text.printed import named, request
+from shardlift.text.printed import request
 
 T = TypeVar("T")
 
@@ -156,11 +156,10 @@ class RestSnapshots(ABC):
             await self._transport.ask(unregister_call(PROBE))
             # A repository that a crash left unregistered has nothing to lose.
             if "error" in probed and (is_read_only(definition) or name in await self.repository_definitions()):
-                raise EngineError(
-                    f"repository {named(name)} was not registered, because it does not work with the settings that "
-                    f"the engine shows, which omit inline credentials: {error_reason(probed, '')}",
+                raise ProbeError(
+                    "it does not work with the settings that the engine shows, which omit access_key and secret_key: "
+                    + error_reason(probed, ""),
                     status=probed.get("status"),
-                    remedy="register it yourself, with its credentials; or move them to the keystore",
                 )
         await self._transport.ask(register_call(name, definition, verify=False))
         stays = "error" in await self._transport.ask(unregister_call(name))

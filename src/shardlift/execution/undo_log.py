@@ -14,6 +14,7 @@ from shardlift.engine.protocol import Engine
 from shardlift.errors import EngineError
 from shardlift.execution.archived_settings import remove_archived_settings
 from shardlift.model import ClusterSettings
+from shardlift.model.repository_probe import ProbeError
 from shardlift.planning.rules.archived_settings import archived_removal
 from shardlift.store.codec import spare_from
 from shardlift.store.journal import Journal, SettingChange
@@ -285,7 +286,8 @@ class UndoLog:
         except EngineError as error:
             if error.status in PASSING:
                 raise
-            return f"delete the snapshot repository {named(change.key)}, and register it again: {error.message}"
+            how = " with its credentials" if isinstance(error, ProbeError) else ""
+            return f"delete the snapshot repository {named(change.key)}, and register it again{how}: {error.message}"
         return ""
 
     # spare nodes

@@ -13,6 +13,7 @@ from shardlift.errors import BusyError, EngineError, RefusedError
 from shardlift.execution.downtime.repositories import verify_repositories, writable_locations
 from shardlift.execution.undo_log import REPOSITORY, UndoLog
 from shardlift.model.abandoned_history import Definition, locate
+from shardlift.model.repository_probe import ProbeError
 from shardlift.store.way_back import WayBackJournal
 from shardlift.text.printed import named
 from shardlift.text.readable import some
@@ -48,7 +49,11 @@ async def rotate_repositories(engine: Engine, journal: WayBackJournal) -> tuple[
         key = _PATH_SETTING[str(old["type"])]
         new, archive = _in_subdirectory(old, key, history.directory), f"{name}-before-{history.task_id[:8]}"
         journal.lease.check()
-        await engine.register_again(archive, _with_setting(old, "readonly", "true"))
+        try:
+            await engine.register_again(archive, _with_setting(old, "readonly", "true"))
+        except ProbeError as error:
+            refused.append(f"repository {named(name)} cannot be rotated: {error.message}")
+            continue
         problems = await undo_log.register_again({name: new})
         if problems or (await writable_locations(engine)).get(name) != locate(new):
             remedy = "; ".join(problems) or "try again when no snapshot, restore or deletion is using it"

@@ -10,6 +10,7 @@ from sqlalchemy import update
 
 from shardlift.errors import RefusedError
 from shardlift.model import Policy, SnapshotSettings, Task
+from shardlift.model.repository_probe import ProbeError
 from shardlift.model.requests import RestartRequest, UpgradeRequest
 from shardlift.simulator import snapshots
 from shardlift.store.history import forget_before
@@ -145,6 +146,20 @@ async def test_the_runner_finishes_an_interrupted_rotation(lab: Lab) -> None:
     await lab.drive()
     await take(lab, "after")
     assert await unsafe(lab) == {"after": False}
+
+
+async def test_a_repository_with_hidden_credentials_is_not_rotated(lab: Lab) -> None:
+    await roll_back(lab, "abandoned")
+
+    def fail_probe(*point: str) -> None:
+        if point[:2] == ("before", "register_again"):
+            raise ProbeError("access denied", status=500)
+
+    lab.fault = fail_probe
+    with pytest.raises(RefusedError, match="repository shardlift cannot be rotated: access denied") as refused:
+        await lab.service.snapshots.rotate(lab.cluster)
+    assert "register a new repository" in refused.value.remedy
+    assert await unsafe(lab) == {"abandoned": True}
 
 
 async def test_a_repository_with_a_mounted_index_is_not_rotated(lab: Lab) -> None:
