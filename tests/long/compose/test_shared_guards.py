@@ -1,0 +1,31 @@
+"""A Compose project has the same guards as a node that systemd runs."""
+
+from __future__ import annotations
+
+from tests.compose.examples import FAKE_NEW, write_fake_node
+from tests.compose.projects import NAME, Project
+
+_CHECK = ("check", NAME, "--to", FAKE_NEW, "--downtime")
+_CACHE = "node.search.cache.size"
+# The entrypoint's shell runs this first. Only a failure brings the output of a sandbox to the check.
+_REPORT_CACHE = f'test "$HOSTNAME" != sandbox || {{ echo "ERROR: cache size [$(printenv {_CACHE})]"; exit 1; }}\n'
+
+
+def start_with_variables(project: Project, *lines: str) -> None:
+    project.replace("    environment:\n", "    environment:\n" + "".join(f"      {line}\n" for line in lines))
+    project.up()
+    project.adopt()
+
+
+def test_a_remote_store_rules_out_rollback_data(project: Project) -> None:
+    write_fake_node(project)
+    start_with_variables(project, "node.attr.remote_store.segment.repository: remote")
+    project.call("PUT", "/books", {"settings": {"number_of_replicas": 0}}).raise_for_status()
+    assert "uses a remote store" in project.run(*_CHECK, code=3)
+
+
+def test_the_copy_of_a_node_gets_a_small_snapshot_cache(project: Project) -> None:
+    write_fake_node(project)
+    project.write({"audit/report": _REPORT_CACHE})
+    start_with_variables(project, f"{_CACHE}: 2tb", "BASH_ENV: /audit/report")
+    assert "cache size [1gb]" in project.run(*_CHECK, "--rehearse", code=3)
