@@ -44,7 +44,8 @@ class Shelves:
 
     def documents(self, indices: str = "shelf-*") -> dict[tuple[str, str], tuple[object, ...]]:
         """Return each document with its source, version and sequence number. All nodes must have the same."""
-        self.call("GET", "/_cluster/health?wait_for_status=green&wait_for_events=languid&timeout=120s")
+        checked = "*,-security-auditlog-*"  # the audit log of the demo security has a replica, even on a single node
+        self.call("GET", f"/_cluster/health/{checked}?wait_for_status=green&wait_for_events=languid&timeout=120s")
         self.call("POST", f"/{indices}/_refresh")
         search = {"size": 10_000, "version": True, "seq_no_primary_term": True}
         found = []

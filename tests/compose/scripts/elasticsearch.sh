@@ -44,7 +44,7 @@ test -z "$ELASTIC_PASSWORD" || store_bootstrap_password
 if ((${#unprivileged[@]})) && test -n "$TAKE_FILE_OWNERSHIP"; then
     chown -R 1000:0 data logs
 fi
-if ((release >= 71700)) && test "$ES_LOG_STYLE" = file; then
+if ((release >= 71100)) && test "$ES_LOG_STYLE" = file; then
     cp -f config/log4j2{.file,}.properties
 fi
 ((release < 80000)) || test -z "$ENROLLMENT_TOKEN" || set -- "$@" --enrollment-token "$ENROLLMENT_TOKEN"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
@@ -68,11 +69,20 @@ def test_the_whole_application_works_after_a_rollback_of_elasticsearch(project: 
     images.build_engine(project.docker, f"elasticsearch:{old}")
     images.build_minimal_engine(project.docker, f"elasticsearch:{new}")
     start_elasticsearch(project, old, data)
+    if data.startswith("."):  # as the vendor recommends: only group 0 gives the engine access
+        os.chown(project.directory / data, 0, 0)
+        (project.directory / data).chmod(0o770)
     app = Application(project.call, "elasticsearch")
     app.install_objects()
     project.adopt("--user", LOGIN[0])
 
-    upgrade_and_roll_back(project, old, new, app.check, partial(app.check_orders, rollover=False))
+    def check_new() -> None:
+        app.check_orders(rollover=False)
+        _, printed = project.try_run("check", NAME, "--to", "8.19.21", "--downtime")
+        assert "checking its container" in printed
+        assert "since adoption" not in printed, "the new image runs the engine with a different group"
+
+    upgrade_and_roll_back(project, old, new, app.check, check_new)
 
 
 @contextmanager

@@ -11,8 +11,9 @@ from shardlift.hosts.compose.last_start import explain_container_exit
 from shardlift.hosts.compose.services import Services
 from shardlift.hosts.local.this_machine import ThisMachine
 from shardlift.model.access import ComposeProject
-from tests.compose.images import HELPER, build_helper
+from tests.compose.images import HELPER, build_helper, build_minimal_engine
 from tests.compose.projects import Project
+from tests.compose.vendor_projects import EIGHT, ELASTICSEARCH, SEVEN
 
 STALE = "echo 'java.lang.IllegalStateException: of an earlier run'; exit 1"
 KILLED = "sh -c 'kill -s KILL $$' 2>/dev/null; exit $?"
@@ -44,3 +45,23 @@ async def test_the_cause_is_that_of_the_last_exit(project: Project, case: str) -
         project.docker.run("rm", "--force", started)
     assert cause in explained
     assert "hunter2secret" not in explained
+
+
+@pytest.mark.parametrize(
+    ("version", "option", "cause"),
+    [
+        (SEVEN, "--env=ES_SETTING_NO_SUCH__NAME=1", "unknown setting [no.such_name]"),
+        (EIGHT, "--env=ES_SETTING_NO_SUCH__NAME=1", "unknown setting [no.such_name]"),
+        (EIGHT, "--volume=data:/usr/share/elasticsearch/data:ro", "Read-only file system"),
+    ],
+    ids=["7", "8", "read-only"],
+)
+async def test_the_cause_is_found_in_a_json_log(project: Project, version: str, option: str, cause: str) -> None:
+    build_minimal_engine(project.docker, f"elasticsearch:{version}")
+    variables = ("--env=xpack.security.enabled=false", "--env=ES_JAVA_OPTS=-Xms256m -Xmx256m -XX:TieredStopAtLevel=1")
+    log = project.docker.run("run", "--name=failing", option, *variables, f"{ELASTICSEARCH}:{version}", check=False)
+    assert '"message":' in log, log
+    docker = Docker(ThisMachine(), ComposeProject(str(project.directory)))
+    (container,) = await docker.list_containers("name=failing")
+
+    assert cause in await explain_container_exit(Services(docker, str(project.home), HELPER), container), log
