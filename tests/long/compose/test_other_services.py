@@ -108,15 +108,15 @@ def test_sidecars_follow_their_node_through_each_task(project: Project) -> None:
     project.assert_nothing_left()
 
 
-@pytest.mark.parametrize("service", ["search", "proxy", "dashboards"])
-def test_a_pending_edit_blocks_the_upgrade_and_the_rollback(project: Project, service: str) -> None:
+def test_a_pending_edit_blocks_the_upgrade_and_the_rollback(project: Project) -> None:
     start_fake_node(project, DASHBOARDS_SERVICE + _PROXY)
     project.adopt()
-    plain, edited = f"  {service}:\n", f"  {service}:\n    labels: [edited=yes]\n"
     for words, version in ((UPGRADE, FAKE_NEW), (ROLLBACK, FAKE_OLD)):
-        project.replace(plain, edited)
-        assert service in project.assert_refused("differ from the running container", *words)
-        project.replace(edited, plain)
+        for service in ("search", "proxy", "dashboards"):
+            plain, edited = f"  {service}:\n", f"  {service}:\n    labels: [edited=yes]\n"
+            project.replace(plain, edited)
+            project.assert_refused(f"--force-recreate {service}", *words)
+            project.replace(edited, plain)
         project.run(*words)
         assert project.list_versions() == [version]
 
