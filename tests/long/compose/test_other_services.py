@@ -142,8 +142,8 @@ def test_an_edit_during_the_task_is_applied_only_by_the_user(
     print(printed)
     assert code == 1
     assert f"{service} was edited during the task: labels.edited" in " ".join(printed.split())
+    assert project.is_serving() == (call == "stop")
     if call == "stop":
-        assert project.is_serving()
         assert "edited" not in project.inspect(service)["Config"]["Labels"]
     project.follow_up_command(" ".join(printed.split()))
     project.wait_for(lambda: call != "stop" or project.is_serving())

@@ -159,7 +159,9 @@ async def check_surroundings(services: Services, sources: Sources, upgrade: Upgr
         yield warn("", "an automatic updater could recreate the nodes", some(updaters), "stop it during the upgrade")
     if clients := _list_clients(sources, list(upgrade.plans), list(upgrade.nodes)):
         reason = "other services use the engine, and may require a specific version"
-        yield warn("", reason, some(clients), "check that they support the new version; Shardlift does not change them")
+        yield warn(
+            "", reason, some(clients), "check that they support the new version; Shardlift does not upgrade them"
+        )
     for service, (cause, remedy) in upgrade.skipped.items():
         yield warn(service, "this service will not be upgraded, and may stop working", cause, remedy)
     if upgrade.dashboards:

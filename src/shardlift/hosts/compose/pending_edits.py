@@ -13,7 +13,7 @@ from shardlift.hosts.compose.definitions import digest_definition, list_changed_
 from shardlift.hosts.compose.docker import Docker
 from shardlift.hosts.compose.project import Model, Project
 from shardlift.hosts.compose.settings_edits import decode_setting
-from shardlift.hosts.compose.state import StateFile
+from shardlift.hosts.compose.state import Definition, StateFile
 from shardlift.hosts.configuration.translate import BOOTSTRAP
 from shardlift.text.printed import command
 from shardlift.text.readable import some
@@ -33,7 +33,13 @@ class PendingEdits:
     async def record(self, model: Model, services: Iterable[str]) -> None:
         """Record the definitions of services whose containers match the model."""
         async with self._state.update() as state:
-            state.definitions |= {service: digest_definition(model, service) for service in services}
+            state.definitions |= {service: Definition(digest_definition(model, service)) for service in services}
+
+    async def record_placeholder(self, service: str, container_id: str) -> None:
+        """A placeholder can contain an edit of the last moment. That does not mean that the user has applied it."""
+        async with self._state.update() as state:
+            if service in state.definitions:
+                state.definitions[service].placeholder = container_id
 
     async def forget(self, service: str) -> None:
         """Call this after the replacement. If the new container fails, a retry must apply the operator's fix."""
@@ -43,7 +49,7 @@ class PendingEdits:
     async def require_none(self, service: str) -> None:
         """Raise PendingEditError if the user has edited the service, and has not applied the edit."""
         state = await self._state.read()
-        if service not in state.definitions:
+        if (recorded := state.definitions.get(service)) is None:
             return
         model, plan = await self._project.resolve(), state.find_plan(service)
         own = plan.edited_keys if plan else set()
@@ -51,12 +57,13 @@ class PendingEdits:
             own.add("entrypoint")  # the hold
         edited = [
             key
-            for key in list_changed_keys(state.definitions[service], digest_definition(model, service))
+            for key in list_changed_keys(recorded.digests, digest_definition(model, service))
             if key not in own and decode_setting(key.removeprefix("environment.")) not in BOOTSTRAP
         ]
         if not edited:
             return
-        if await self._docker.would_recreate(service):
+        is_ours = any(one.id == recorded.placeholder for one in await self._docker.list_services(service))
+        if is_ours or await self._docker.would_recreate(service):
             raise PendingEditError(
                 f"the service {service} was edited during the task: {some(edited)}",
                 remedy=advise("{}; then try again", advise_pending_edit(service)),

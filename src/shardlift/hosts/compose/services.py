@@ -114,6 +114,7 @@ class Services:
         if not held.is_held:
             await self.stop(service, 60)
             raise DriverError(f"the hold in {file.name} has no effect on {service}", remedy="report this error")
+        await self.pending_edits.record_placeholder(service, held.id)
         return held
 
     async def release(self, service: str) -> bool:

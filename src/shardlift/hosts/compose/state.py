@@ -76,14 +76,22 @@ class Upgrade:
 
 
 @dataclass(slots=True)
+class Definition:
+    """A service's definition when it last matched its container. `placeholder`: the ID of the task's own hold."""
+
+    digests: dict[str, str]
+    placeholder: str = ""
+
+
+@dataclass(slots=True)
 class State:
     """All of these except `upgrade` and `archives` are by service.
 
     `kept`: the key of its rollback data. `archives`: the service and the digest of each saved image, by image ID.
     `returned`: its last completed rollback attempt. `incomplete`: its image and its data may not match. `data_sources`:
     the volumes that had its data when it was put on hold. `stopped`: Kibana or Dashboards that must be started again.
-    `sidecars`: the services to which it must be attached again. `definitions`: the digests of its definition when that
-    last matched its container, until the task has replaced the container.
+    `sidecars`: the services to which it must be attached again. `definitions`: kept until the task has replaced its
+    container.
     """
 
     upgrade: Upgrade | None = None
@@ -94,7 +102,7 @@ class State:
     data_sources: dict[str, list[str]] = field(default_factory=dict)
     stopped: set[str] = field(default_factory=set)
     sidecars: dict[str, list[str]] = field(default_factory=dict)
-    definitions: dict[str, dict[str, str]] = field(default_factory=dict)
+    definitions: dict[str, Definition] = field(default_factory=dict)
 
     def find_plan(self, service: str) -> ServicePlan | None:
         return self.upgrade.plans.get(service) if self.upgrade else None
