@@ -21,6 +21,7 @@ from shardlift.hosts.compose.state import ServicePlan
 from shardlift.text.readable import some
 
 _VARIABLE = re.compile(r"\$\{?([A-Za-z_]\w{0,200})")
+_ASSIGNMENT = re.compile(r"""(?m)^\ufeff?[ \t]*(?:export[ \t]+)?(\w+)[ \t]*[=:][ \t]*["']?([^\s"'$#]+)""")
 _KEEP_TAGS = "keep the exact tags, because the old version cannot open the upgraded data"
 
 Plans = Mapping[str, ServicePlan]
@@ -88,12 +89,15 @@ def _find_version_source(sources: Sources, plans: Plans) -> _VersionSource:
 
 def _edit_variables(sources: Sources, source: str, value: Value) -> Iterator[tuple[str, str, FileEdit]]:
     """Yield the name, new value and edit of each variable in the source that holds the version."""
+    assignments = {
+        line[1]: (path, line) for path, text in sources.env_files.items() for line in _ASSIGNMENT.finditer(text)
+    }
     for name in _VARIABLE.findall(source):
-        pattern = re.compile(rf"""(?m)^\ufeff?[ \t]*(?:export[ \t]+)?{name}[ \t]*[=:][ \t]*["']?([^\s"'$#]+)""")
-        lines = [(path, text, line) for path, text in sources.env_files.items() for line in pattern.finditer(text)]
-        for path, text, line in lines[-1:]:
-            if new := value.substitute(line[1]):
-                yield name, new, FileEdit(File(path), text, text[: line.start(1)] + new + text[line.end(1) :])
+        if name in assignments:
+            path, line = assignments[name]
+            if new := value.substitute(line[2]):
+                text = sources.env_files[path]
+                yield name, new, FileEdit(File(path), text, text[: line.start(2)] + new + text[line.end(2) :])
 
 
 def _pin_copies(sources: Sources, after: Model, service: str, plan: ServicePlan, source: _VersionSource) -> ServicePlan:
