@@ -80,9 +80,9 @@ test-ssh: $(STAMP) ## real hosts over SSH: comparison, rehearsal, upgrade under 
 	@$(PYTEST) tests/real/hosts --ignore $(UNDER_CLIENT) -n 2 --dist worksteal --timeout 3600 --durations 20 $(ARGS) $(OR_NO_TESTS)
 	@$(PYTEST) $(UNDER_CLIENT) -n 0 --timeout 3600 $(ARGS) $(OR_NO_TESTS)
 
-test-docker: $(STAMP) ## a real node in a Compose project is upgraded and rolled back, on a private Docker engine; needs root
-	@echo "== test-docker: the first run downloads Docker and builds two images"
-	@$(PYTEST) tests/real/compose -n 0 --timeout 3600 $(ARGS)
+test-docker: $(STAMP) ## real nodes in Compose projects are upgraded and rolled back, on a private Docker engine; needs root
+	@echo "== test-docker: the first run downloads Docker and builds four images"
+	@$(PYTEST) tests/real/compose -n 2 --dist loadfile --timeout 3600 $(ARGS)
 
 test-safety: $(STAMP) ## the simulator detects each injected bug, and workers take over from failed ones
 	@$(PROGRAMS) postgresql
