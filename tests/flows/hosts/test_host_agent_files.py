@@ -50,6 +50,12 @@ def test_a_file_with_security_settings_stays_as_it_is(host: AgentShell) -> None:
     assert settings.stat().st_ino == before
 
 
+def test_root_deletes_no_plugin_that_another_user_can_change(host: AgentShell) -> None:
+    descriptor = host.write(PLUGIN.format("extra"), "")
+    assert host.run(f"delete_root_only_tree {descriptor.parent} || echo refused") == "refused\n"
+    assert descriptor.exists()
+
+
 def test_plugins_that_people_have_removed_stay_away(host: AgentShell) -> None:
     names = ["opensearch-knn", "opensearch-security"]
     listed = "\n".join(f"echo $HOST/{PLUGIN.format(name)}" for name in names)

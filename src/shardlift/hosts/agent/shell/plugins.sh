@@ -60,6 +60,12 @@ while_owned_by_root() { # DIRECTORY COMMAND ...: nobody else can change the dire
     return "$status"
 }
 
+delete_root_only_tree() { # DIRECTORY. find stops before it enters a directory that another user can change.
+    local writable
+    writable=$(find "$1" -type d '(' ! -uid 0 -o -perm /022 ')' -print -quit) && test -z "$writable" &&
+        rm -rf --one-file-system -- "$1"
+}
+
 remove_plugin() { # HOME NAME
     local part
     case $2 in '' | . | .. | */*) return 0 ;; esac
@@ -68,7 +74,7 @@ remove_plugin() { # HOME NAME
         require_no_mount "$1/$part/$2"
         # OpenSearch's packages before 2.13 give these directories to the engine's user, who cannot delete a plugin of root.
         as_writer "$1/$part" rm -rf --one-file-system -- "$1/$part/$2" 2>/dev/null ||
-            while_owned_by_root "$1" while_owned_by_root "$1/$part" rm -rf --one-file-system -- "$1/$part/$2" ||
+            while_owned_by_root "$1" while_owned_by_root "$1/$part" delete_root_only_tree "$1/$part/$2" ||
             echo "cannot delete $1/$part/$2" >&2
     done
 }
