@@ -15,6 +15,7 @@ from shardlift.model import (
     CopyState,
     Deprecation,
     EngineKind,
+    Finding,
     Health,
     HealthSeen,
     HostSeen,
@@ -34,6 +35,7 @@ from shardlift.model import (
 from shardlift.model.authentication import AuthenticationMethod
 from shardlift.model.host_programs import MissingPrograms
 from shardlift.model.readiness import DataMount
+from shardlift.planning.rules.downtime import downtime_needed
 from shardlift.planning.rules.kept_files import kept_files_fit
 from shardlift.planning.rules.lists import BATCH_RULES, NODE_RULES, PLAN_RULES, check_batches, check_node, check_plan
 from shardlift.planning.rules.rule_input import RuleInput
@@ -649,3 +651,9 @@ def test_transient_watermarks_leave_no_room_for_rollback_data() -> None:
     expected = list(kept_files_fit(with_downtime(shards=shards)))
     assert expected
     assert list(kept_files_fit(with_downtime(shards=shards, settings=disabled))) == expected
+
+
+def test_a_downtime_is_not_questioned_if_the_images_forbid_a_rolling_upgrade() -> None:
+    finding = Finding("", Severity.BLOCK, NAMES[0], "the demo CA differs", "root-ca.pem", "upgrade with --downtime")
+    hosts = {NAMES[0]: replace(HOST, rolling_findings=(finding,))}
+    assert list(downtime_needed(rule_input(IN_PLACE, downtime=True, keep_problems={}, hosts=hosts))) == []

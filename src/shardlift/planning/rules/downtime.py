@@ -55,7 +55,7 @@ def downtime_needed(rule_input: RuleInput) -> Iterator[Finding]:
     That requires three master-eligible nodes and two data nodes. You may still prefer a full-cluster restart, because
     only that kind of upgrade can be rolled back.
     """
-    if needs_downtime(rule_input):
+    if needs_downtime(rule_input) or any(host.rolling_findings for host in rule_input.hosts.values()):
         return
     masters, data = len(expected_masters(rule_input)), len(expected_data(rule_input))
     yield warns(
