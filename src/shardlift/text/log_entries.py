@@ -109,6 +109,8 @@ def _parse_json(line: str) -> Entry | None:
         return None
     trace = fields.get("stacktrace") or fields.get("error.stack_trace") or ""
     text = "\n".join((str(fields.get("message", "")), *map(str, trace if isinstance(trace, list) else [trace])))
+    if "NoSuchFileException" in text:  # Lucene reports a missing lock file, and suppresses why it could not create it
+        text = text.replace("\n\tSuppressed: java.nio.file.FileSystem", "\nCaused by: java.nio.file.FileSystem")
     lines = [one for one in text.splitlines() if one.strip()]
     kept = [one for one in lines if not _FRAME.match(one)]
     return Entry(_find_level(fields), kept, has_trace=len(kept) < len(lines))
