@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator, AsyncIterator, Collection, Mapping, Sequence
 from typing import Any, Protocol, Self
 
+from shardlift.errors import EngineError
 from shardlift.model import (
     ClusterSettings,
     EngineKind,
@@ -161,6 +162,10 @@ class Samples(Protocol):
 
     async def searches(self) -> list[Query]:
         """Return the searches that run in this moment, in the engine's words."""
+
+
+class ProbeError(EngineError):
+    """The probe of a repository's definition failed, so the repository was left unchanged."""
 
 
 class Engine(Protocol):

@@ -20,12 +20,13 @@ from urllib.parse import quote
 
 from shardlift.engine import parse
 from shardlift.engine.calls import STATE_PATIENCE_S, Call, join_fields, join_names, recoveries, split_names
+from shardlift.engine.protocol import ProbeError
 from shardlift.engine.transport import Json, Transport, error_reason
 from shardlift.errors import EngineError
 from shardlift.model import Observation, RepositorySeen, SnapshotSeen, SnapshotState
 from shardlift.model.abandoned_history import AbandonedHistory, affected_since, locate, mark_unsafe
 from shardlift.model.backups import Mount, Restore, mounts, with_backups
-from shardlift.model.repository_probe import PROBE, ProbeError, build_probe, is_read_only
+from shardlift.model.repository_probe import PROBE, build_probe, is_read_only
 from shardlift.model.verification import NO_VERIFICATIONS, Verifications, describe_unshared
 from shardlift.system.cache import Cache
 from shardlift.system.deadlines import active_timeout

@@ -10,11 +10,10 @@ import json
 from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 
-from shardlift.engine.protocol import Engine
+from shardlift.engine.protocol import Engine, ProbeError
 from shardlift.errors import EngineError
 from shardlift.execution.archived_settings import remove_archived_settings
 from shardlift.model import ClusterSettings
-from shardlift.model.repository_probe import ProbeError
 from shardlift.planning.rules.archived_settings import archived_removal
 from shardlift.store.codec import spare_from
 from shardlift.store.journal import Journal, SettingChange

@@ -8,16 +8,11 @@ from __future__ import annotations
 
 import posixpath
 
-from shardlift.errors import EngineError
 from shardlift.model.abandoned_history import Definition
 
 PROBE = "shardlift-probe"
 """The name of the temporary repository, and of its subdirectory."""
 _WITHOUT_INLINE_SECRETS = frozenset({"fs", "url", "hdfs", "gcs", "azure"})
-
-
-class ProbeError(EngineError):
-    """The probe failed, so the repository was left unchanged."""
 
 
 def build_probe(definition: Definition) -> Definition | None:

@@ -8,12 +8,11 @@ from __future__ import annotations
 import posixpath
 from dataclasses import dataclass
 
-from shardlift.engine.protocol import Engine
+from shardlift.engine.protocol import Engine, ProbeError
 from shardlift.errors import BusyError, EngineError, RefusedError
 from shardlift.execution.downtime.repositories import verify_repositories, writable_locations
 from shardlift.execution.undo_log import REPOSITORY, UndoLog
 from shardlift.model.abandoned_history import Definition, locate
-from shardlift.model.repository_probe import ProbeError
 from shardlift.store.way_back import WayBackJournal
 from shardlift.text.printed import named
 from shardlift.text.readable import some

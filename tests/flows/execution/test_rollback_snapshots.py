@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 from sqlalchemy import update
 
+from shardlift.engine.protocol import ProbeError
 from shardlift.errors import RefusedError
 from shardlift.model import Policy, SnapshotSettings, Task
-from shardlift.model.repository_probe import ProbeError
 from shardlift.model.requests import RestartRequest, UpgradeRequest
 from shardlift.simulator import snapshots
 from shardlift.store.history import forget_before
