@@ -58,6 +58,13 @@ def test_variables_from_the_shell_are_refused_until_they_are_stored(
     assert "ecret; " not in printed
 
 
+def test_a_keystore_in_the_container_of_dashboards_blocks_the_upgrade(project: Project) -> None:
+    start_fake_node(project, DASHBOARDS_SERVICE)
+    project.compose("exec", "-T", "dashboards", "touch", "config/opensearch_dashboards.keystore")
+    project.adopt()
+    project.assert_refused("opensearch_dashboards.keystore", *UPGRADE)
+
+
 def test_profiles_need_no_option_and_a_required_variable_is_named(
     project: Project, monkeypatch: pytest.MonkeyPatch
 ) -> None:

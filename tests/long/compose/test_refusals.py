@@ -24,10 +24,12 @@ def refuse(project: Project, reason: str, *words: str, code: int = 3) -> str:
 
 
 def follow_copy_remedy(project: Project, printed: str) -> None:
-    """Run the printed command, and add the printed volume."""
-    command, volume = re.findall(r"Run `?(mkdir .*?)`?,? add the volume `(.*?)`", printed)[0]
-    subprocess.run(command.replace("sudo ", ""), shell=True, cwd=project.directory, check=True)
-    project.replace("    volumes:\n", f"    volumes:\n      - {volume}\n")
+    """Run the commands of the first remedy, and add its volumes."""
+    remedy = printed.partition("and recreate the container")[0]
+    for command in re.findall(r"mkdir .*? chown -R \S+ [\w./-]+", remedy):
+        subprocess.run(command.replace("sudo ", ""), shell=True, cwd=project.directory, check=True)
+    for volume in re.findall(r"`(\./\S+:/\S+)`", remedy):
+        project.replace("    volumes:\n", f"    volumes:\n      - {volume}\n")
     project.up()
 
 
@@ -46,6 +48,20 @@ def test_data_inside_the_container(project: Project, *, compose: bool) -> None:
     assert "inside its container" not in printed
     assert project.call("HEAD", "/books").is_success
     assert compose or "shardlift cluster adopt docker-cluster --compose DIRECTORY" in printed
+
+
+def test_one_remedy_saves_both_the_data_and_the_configuration(project: Project) -> None:
+    write_fake_node(project)
+    project.replace(_DATA, "")
+    project.up()
+    project.call("PUT", "/books", {"settings": {"number_of_replicas": 0}}).raise_for_status()
+    project.compose("exec", "-T", "search", "touch", "config/synonyms.txt")
+    project.adopt()
+
+    follow_copy_remedy(project, refuse(project, "synonyms.txt", *CHECK))
+
+    assert project.call("HEAD", "/books").is_success
+    project.compose("exec", "-T", "search", "test", "-e", "config/synonyms.txt")
 
 
 def test_data_in_memory(project: Project) -> None:

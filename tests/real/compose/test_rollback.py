@@ -1,8 +1,8 @@
-"""A real OpenSearch node in a Compose project is upgraded and rolled back."""
+"""A real OpenSearch node in a Compose project is upgraded and rolled back, with a sidecar."""
 
 from __future__ import annotations
 
-from tests.compose.examples import NEW, OLD, SECRET, start_opensearch
+from tests.compose.examples import NEW, OLD, SECRET, define_idle_service, start_opensearch
 from tests.compose.projects import NAME, Project
 from tests.compose.round_trip import upgrade_and_roll_back
 from tests.engine.application import Application
@@ -12,7 +12,7 @@ from tests.engine.secured import LOGIN
 def test_the_application_works_after_the_upgrade_and_the_rollback_of_an_unnamed_node_on_a_volume(
     project: Project,
 ) -> None:
-    start_opensearch(project, "data")
+    start_opensearch(project, "data", define_idle_service("proxy", "network_mode: service:search"))
     app, text = Application(project.call), project.read()
     app.install()
     project.adopt("--user", LOGIN[0])

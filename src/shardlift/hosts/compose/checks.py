@@ -53,7 +53,8 @@ async def check_node(services: Services, sources: Sources, node: ComposeNode, ve
     if len(running) > 1:
         yield block(service, "the service has several replicas", some([one.name for one in running]), "scale it to 1")
     container = (running or containers)[0]
-    for finding in (*check_memory_mounts(node, container), *_check_mounts(node, container)):
+    lost = None if container.is_held else await check_node_files(services, sources, node, container)
+    for finding in (*check_memory_mounts(node, container), *_check_mounts(node, container, lost)):
         yield finding
     if container.is_held:
         return
@@ -64,9 +65,7 @@ async def check_node(services: Services, sources: Sources, node: ComposeNode, ve
         evidence = f"the data was in {some(node.data_paths)}, and the port was {node.port}"
         yield block(service, "the node's paths, port or user have changed since adoption", evidence, _ADOPT_AGAIN)
     elif drift := await check_node_drift(services, sources, node, container, version):
-        yield drift
-    if lost := await check_node_files(services, sources, node, container):
-        yield lost
+        yield _defer_remedy(drift) if lost or not all(map(container.find_mount, node.data_paths)) else drift
     async for finding in check_sidecars(services, sources, container):
         yield finding
 
@@ -84,9 +83,14 @@ async def check_dashboards(
     if not container.is_active:
         return
     if drift := await check_drift(services, sources, container):
-        yield drift
+        yield _defer_remedy(drift) if lost else drift
     async for finding in check_sidecars(services, sources, container):
         yield finding
+
+
+def _defer_remedy(drift: Finding) -> Finding:
+    """Applying an edit recreates the container, which would delete what exists only there."""
+    return replace(drift, remedy="first save the files that exist only in the container. After that: " + drift.remedy)
 
 
 def _with_root_group(node: ComposeNode) -> ComposeNode:
@@ -94,15 +98,25 @@ def _with_root_group(node: ComposeNode) -> ComposeNode:
     return replace(node, user=f"{node.user.partition(':')[0]}:0")
 
 
-def _check_mounts(node: ComposeNode, container: Container) -> Iterator[Finding]:
-    for number, path in enumerate(node.data_paths):
-        if container.find_mount(path) is None:
-            yield block(
-                node.service,
-                "the node's data is inside its container, and recreating the container deletes it",
-                f"{path} is on neither a volume nor a bind mount",
-                advise_mount(container.name, path, f"./{node.service}-data{number or ''}", node.user),
+def _check_mounts(node: ComposeNode, container: Container, lost: Finding | None) -> Iterator[Finding]:
+    """`lost`: the finding about other files. One remedy copies everything, because it ends with a new container."""
+    paths = [path for path in node.data_paths if container.find_mount(path) is None]
+    if paths:
+        copies = [(path, f"./{node.service}-data{node.data_paths.index(path) or ''}") for path in paths]
+        if lost is not None:
+            lost = replace(
+                lost, remedy="install any plugins in a Dockerfile, and follow the remedy for the node's data"
             )
+            if container.find_mount(node.config) is None:
+                copies.append((node.config, f"./{node.service}-config"))
+        yield block(
+            node.service,
+            "the node's data is inside its container, and recreating the container deletes it",
+            f"{', '.join(paths)} is on neither a volume nor a bind mount",
+            advise_mount(container.name, *copies[0], node.user, also=copies[1:]),
+        )
+    if lost is not None:
+        yield lost
     for mount in container.mounts:
         if any(is_below(mount.target, f"{node.home}/{one}") for one in ("plugins", "modules", "lib")) or is_below(
             node.home, mount.target
