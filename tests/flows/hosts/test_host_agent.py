@@ -130,7 +130,9 @@ class FakeHost:
         self.commands: list[Sequence[str]] = []
 
     async def run(self, argv, *, stdin=b"", timeout_s):
-        raise NotImplementedError
+        """Respond to the search for missing programs, the only command that does not run as root. None is missing."""
+        assert any("absent" in word for word in argv), argv
+        return Completed(0, b"", "")
 
     async def as_root(self, argv, *, stdin=b"", timeout_s):
         self.commands.append(tuple(argv))
