@@ -1,16 +1,11 @@
-"""Take the pictures of the page for the documents: a real upgrade under load, and simulated clusters beside it.
-
-README gets the output of `check URL` for the same real cluster.
-"""
+"""Take the pictures of the page for the documents: a real upgrade under load, and simulated clusters beside it."""
 
 from __future__ import annotations
 
 import argparse
 import asyncio
 import os
-import re
 import sys
-import tempfile
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -18,15 +13,12 @@ from playwright.sync_api import Browser, Page, expect, sync_playwright
 from tests.real.gallery import Gallery, until
 from tests.real.site import Site, press
 from tests.support import needs
-from tests.support.terminal import terminal
 
 from shardlift.demo.run import QUICK_BOOT
 from shardlift.demo.server import serving
 from shardlift.demo.stage import DemoOptions, staged, under_load
-from shardlift.model import Cluster
 from shardlift.text.logs import configure_logs, only_warnings
 
-_README = Path(__file__).parents[1] / "README.md"
 _PATIENCE_MS = 900_000
 _SIMULATED = ("hundred", "running", "failed", "silent", "window", "old_indices", "done", "well", "paused")
 
@@ -40,18 +32,6 @@ def signed_in(site: Site, browser: Browser, path: str, width: int = 1280, *, dar
 
 def see(page: Page, words: str) -> None:
     expect(page.locator("h1")).to_contain_text(words, timeout=_PATIENCE_MS)
-
-
-def show_check(cluster: Cluster) -> None:
-    """The engine knows a local cluster by its id. README gets the name instead, with which the verdict fits a line."""
-    with tempfile.TemporaryDirectory() as home, terminal(["check", cluster.nodes[0].url], Path(home)) as person:
-        if person.end():
-            raise SystemExit(f"the check has failed:\n{person.screen}")
-    output = re.sub(r"\A(.*[^.\n])\n +", r"\1 ", person.screen.replace(cluster.id, cluster.name))
-    verdict, finding, *others = output.split("\n\n")
-    shown = "\n\n".join((verdict, finding, "[...]", next(part for part in others if part.startswith("Plan:"))))
-    before, fence, rest = _README.read_text("utf-8").partition("```text\n")
-    _README.write_text(f"{before}{fence}{shown}\n{rest[rest.index('```') :]}", "utf-8")
 
 
 def take(site: Site, folder: Path) -> None:
@@ -81,7 +61,6 @@ async def run(folder: Path) -> None:
 
     async with staged(DemoOptions(documents=8000), say) as stage, serving(stage.settings.home) as url:
         site = Site(stage.settings.home, urlsplit(url).port or 0)
-        await asyncio.to_thread(show_check, stage.cluster)
         await under_load(stage, lambda: asyncio.to_thread(take, site, folder), say)
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import signal
@@ -67,6 +68,24 @@ def run(text: str, folder: Path, home: Path) -> tuple[int, str]:
 def test_the_commands_of_a_page_work(page: Path, tmp_path: Path, fast_home: Path) -> None:
     code, output = run(script(page), tmp_path, fast_home)
     assert code == 0, output[-6000:]
+
+
+def is_excerpt(part: object, whole: object) -> bool:
+    if isinstance(part, dict) and isinstance(whole, dict):
+        return all(is_excerpt(value, whole.get(key)) for key, value in part.items())
+    if isinstance(part, list) and isinstance(whole, list):
+        return all(any(is_excerpt(item, candidate) for candidate in whole) for item in part)
+    return part == whole
+
+
+def test_the_readme_shows_the_real_response(tmp_path: Path, fast_home: Path) -> None:
+    readme = ROOT / "README.md"
+    (shown,) = re.findall(r"(?ms)^```text\n(.*?)^```", readme.read_text("utf-8"))
+
+    _, output = run(script(readme), tmp_path, fast_home)
+
+    response, _ = json.JSONDecoder().raw_decode(output, output.index('{"totalSize"'))
+    assert is_excerpt(json.loads(shown), response), response
 
 
 def test_a_wrong_command_or_exit_code_fails_its_page(tmp_path: Path, fast_home: Path) -> None:
