@@ -13,11 +13,13 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 from tests.hosts import base
 from tests.hosts.rack import _end, _enter_network, _groups, _processes, _start
 from tests.support import needs
+from tests.support.conda import install_package
 
 REGISTRY, SSH_HOST = "localhost:5000", "docker-host"
 _PACKAGES = ("docker.io", "containerd", "runc", "docker-registry", "openssh-server")
@@ -38,18 +40,19 @@ def _unpack_programs(folder: Path) -> None:
     base._apt("download", *_PACKAGES, folder=folder)
     for package in folder.glob("*.deb"):
         subprocess.run(["dpkg", "-x", package, folder], check=True)
-    conda = [needs.micromamba(), "create", "-qy", "-r", folder / "conda", "-p", folder / "compose", "-c", "conda-forge"]
-    subprocess.run(
-        [*map(str, conda), "--no-deps", "docker-compose"], check=True, timeout=_TIMEOUT_S, stdout=subprocess.DEVNULL
-    )
-    shutil.copy(folder / "compose/bin/docker-compose", folder / "usr/bin")
-    for name in ("conda", "compose"):
-        shutil.rmtree(folder / name)
 
 
 def find_programs() -> Path:
     """Return the directory with `usr/bin/docker` and the others. The first call downloads them."""
     return base.complete(base.cache() / "docker-programs", _unpack_programs)
+
+
+def _find_compose() -> Path:
+    """Return the latest Compose, or the version in COMPOSE_TEST_VERSION. The first call downloads it."""
+    version = os.environ.get("COMPOSE_TEST_VERSION")
+    install = partial(install_package, f"docker-compose={version or '*'}", dependencies=False)
+    directory = base.cache() / f"compose-{version or 'latest'}".replace(".", "-")
+    return base.complete(directory, install) / "bin/docker-compose"
 
 
 @dataclass(frozen=True)
@@ -96,7 +99,7 @@ class DockerEngine:
     def create(self) -> None:
         programs, log = find_programs() / "usr", self.home / "engine.log"
         (self.home / "client/cli-plugins").mkdir(parents=True)
-        (self.home / "client/cli-plugins/docker-compose").symlink_to(programs / "bin/docker-compose")
+        (self.home / "client/cli-plugins/docker-compose").symlink_to(_find_compose())
         _start(self._group / "namespaces", "unshare", "--mount", "--net", "sh", "-ec", _NAMESPACES, self.home, log=log)
         self._wait_for((self.home / "ready").exists)
         registry = self.home / "registry.yml"
