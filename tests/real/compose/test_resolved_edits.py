@@ -92,3 +92,14 @@ async def test_a_setting_in_the_env_file_of_the_project_is_never_emptied_on_8(pr
     for _ in range(2):
         await files.rewrite(apply=edits)
         assert get_environment(await files.resolve(), "search") == {_MASTERS: ""}
+
+
+async def test_the_refusal_names_the_env_file_that_the_service_overrides(project, files: Project) -> None:
+    lines = f"    env_file: .env\n    environment:\n      {_MASTERS}: two\n"
+    project.write({"compose.yaml": _SERVICES + lines, ".env": f"{_MASTERS}=one\n"})
+
+    with pytest.raises(DriverError, match=rf"{_MASTERS} in \S+/\.env cannot be unset"):
+        await remove_bootstrap_variables(files, await files.load(), "search", _EIGHT)
+
+    project.write({".env": ""})
+    await assert_masters_are_unset(project, files)

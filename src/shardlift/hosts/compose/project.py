@@ -151,10 +151,14 @@ class Project:
                     texts[path] = result.stdout.decode(errors="replace")
         return texts
 
+    async def locate_env_file_variables(self, sources: Sources, service: str) -> dict[str, str]:
+        """Return the last `env_file` that sets each variable, even if the service overrides the value."""
+        env_files = await self.read_env_files(sources, service)
+        return {name: path for path, text in env_files.items() for name in parse_env_file(text)}
+
     async def locate_variables(self, sources: Sources, service: str) -> dict[str, str]:
         """Return the file that sets each variable of the service, where that is known."""
-        env_files = await self.read_env_files(sources, service)
-        places = {name: path for path, text in env_files.items() for name in parse_env_file(text)}
+        places = await self.locate_env_file_variables(sources, service)
         for file in sources.files:
             for name in sources.services.get(service, {}).get("environment", ()):
                 if file.find("services", service, "environment", name) is not None:

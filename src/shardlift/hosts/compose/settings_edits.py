@@ -105,8 +105,9 @@ async def plan_environment(
 ) -> SettingsChange:
     """Return edits from which Compose resolves exactly these settings. Raises DriverError if there are none.
 
-    Deleting a line can reveal an inherited value, which is then unset. Compose fills an unset variable from `.env`, so
-    the last resort is an empty value. The entrypoints ignore that, but Elasticsearch 8 and later refuse to start.
+    Deleting a line can reveal an inherited value, which is then unset. Compose fills an unset variable from `.env`, and
+    Compose 2.26 also from an `env_file`. So the last resort is an empty value. The entrypoints ignore that, but
+    Elasticsearch 8 and later refuse to start.
     """
     accepts_empty = release.is_opensearch or release.version.major < 8  # noqa: PLR2004
     environment = get_environment(sources.model, service)
@@ -121,22 +122,23 @@ async def plan_environment(
         try:
             change = change_environment(sources, service, after, overrides)
         except DriverError as error:
-            places = await _describe_places(project, sources, service, unwanted)
+            places = _describe_places(unwanted, await project.locate_variables(sources, service))
             raise DriverError(f"{places} must be changed, but {error.message}", remedy=error.remedy) from None
         resolved = get_environment(await project.preview(apply=change.edits), service) if change.edits else environment
         unwanted = [name for name in unwanted if resolved.get(name) or (name in resolved and not accepts_empty)]
         if not unwanted:
             return change
         if not fallbacks:
+            places = _describe_places(unwanted, await project.locate_env_file_variables(sources, service))
             raise DriverError(
-                f"{await _describe_places(project, sources, service, unwanted)} cannot be unset for {service} alone",
-                remedy="move it from there into the `environment` of each service that needs it",
+                f"{places} cannot be unset for {service} alone",
+                remedy="remove it from .env and each `env_file`, and set it in the `environment` of each service that "
+                "needs it",
             )
         overrides |= dict.fromkeys(unwanted, fallbacks.pop(0))
 
 
-async def _describe_places(project: Project, sources: Sources, service: str, variables: Collection[str]) -> str:
-    places = await project.locate_variables(sources, service)
+def _describe_places(variables: Collection[str], places: Mapping[str, str]) -> str:
     return some([f"{name} in {places[name]}" if name in places else name for name in variables])
 
 
