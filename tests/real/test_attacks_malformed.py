@@ -18,6 +18,7 @@ from tests.support.api.fuzzing import document
 from tests.support.api.live_server import NEW, Live, upgrading
 
 ANSWER_TIMEOUT_S = 60
+TASK_TIMEOUT_S = 600
 DEEP = 100_000
 BODIES: dict[str, bytes] = {
     "no body": b"",
@@ -73,13 +74,17 @@ def live(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Live]:
 
 
 def operations() -> list[tuple[str, str, dict[str, Any]]]:
-    """Return (method, path, schema of the body) of every documented call except event streams."""
-    return [
+    """Return (method, path, schema of the body) of every documented call except event streams.
+
+    The calls that delete the cluster come last, so that the others find it.
+    """
+    calls = [
         (method.upper(), path, operation.get("requestBody", {}).get("content", {}).get("application/json", {}))
         for path, methods in document()["paths"].items()
         for method, operation in methods.items()
         if not path.endswith("/events")
     ]
+    return sorted(calls, key=lambda call: call[0] == "DELETE" and call[1].endswith(("/{cluster}", "/{cluster_id}")))
 
 
 def url(live: Live, path: str) -> str:
@@ -129,11 +134,22 @@ def test_no_answer_is_500(live: Live) -> None:
         for method, path, content in operations():
             where, every = url(live, path), path.endswith(("/image/upgrade", "{cluster}/upgrade"))
             wrong = [*(BODIES.items() if every else [next(bodies)]), *spoiled(content.get("schema", {}), values)]
-            for what, body in wrong if method != "GET" else ():
-                faults += send(client, f"{method} {path}, {what}", client.build_request(method, where, content=body))
+            requests = [(what, client.build_request(method, where, content=body)) for what, body in wrong]
             query = next(queries)
-            faults += send(client, f"{method} {path}?{query[:30]}", client.build_request(method, f"{where}?{query}"))
+            with_query = (f"?{query[:30]}", client.build_request(method, f"{where}?{query}"))
+            for what, request in [with_query] if method == "GET" else [*requests, with_query]:
+                faults += send(client, f"{method} {path}, {what}", request)
+            if method != "GET":
+                wait_until_idle(client, live.idle_id)
     assert faults == []
+
+
+def wait_until_idle(client: httpx.Client, cluster_id: str) -> None:
+    """Some requests are valid, and restart the cluster. While it elects a master, 502 is the correct response."""
+    deadline_s = time.monotonic() + TASK_TIMEOUT_S
+    while busy_with := client.get(f"/api/v1/clusters/{cluster_id}").json().get("busy_with"):
+        assert time.monotonic() < deadline_s, busy_with
+        time.sleep(0.1)
 
 
 def send(client: httpx.Client, attack: str, request: httpx.Request) -> list[str]:
@@ -146,7 +162,7 @@ def send(client: httpx.Client, attack: str, request: httpx.Request) -> list[str]
         return []
     if answer.status_code == 502 and "the Maven repository lists no" in answer.text:
         return []
-    return [f"{attack}: {answer.status_code}"] if answer.status_code >= 500 else []
+    return [f"{attack}: {answer.status_code} {answer.text}"] if answer.status_code >= 500 else []
 
 
 @pytest.mark.parametrize("what", RAW)
@@ -166,7 +182,7 @@ def test_the_server_refuses_wrong_http(live: Live, what: str) -> None:
 def test_the_upgrade_succeeds(live: Live) -> None:
     """This is the last test of the module, after all attacks."""
     with live.client(ANSWER_TIMEOUT_S) as client:
-        end_s = time.monotonic() + 600  # alone on its worker, this test meets the upgrade at its beginning
+        end_s = time.monotonic() + TASK_TIMEOUT_S  # alone on its worker, this test meets the upgrade at its beginning
         while time.monotonic() < end_s:
             task = client.get(f"/api/v1/tasks/{live.task_id}").json()
             if task["status"] != "RUNNING":
