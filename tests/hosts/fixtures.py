@@ -20,13 +20,14 @@ from tests.hosts.packages import fakes, prepare_all
 from tests.hosts.rack import Rack, own_rack, temporary_rack
 from tests.hosts.shop import patch_release
 from tests.hosts.small import open_small_books
+from tests.hosts.systems import build_uutils_system
 from tests.hosts.upgrades import adopt, log_in
 from tests.support import needs
 
 
 @contextmanager
 def running_rack(*, full: bool = True) -> Iterator[Rack]:
-    """Three running hosts. This process is on their network. `full`: with all packages, and with SPARE."""
+    """Three running hosts. This process is on their network. `full`: with all packages and systems, and SPARE."""
     needs.root()
     fakes()  # the network of the hosts leads nowhere, so nothing can be downloaded there
     full_debs()
@@ -34,6 +35,7 @@ def running_rack(*, full: bool = True) -> Iterator[Rack]:
         prepare_all()
         patch_release()
         install_earlier_releases()
+        build_uutils_system()
     own = own_rack()
     if own.is_running and os.environ.get("PYTEST_XDIST_WORKER", "gw0") == "gw0":  # two workers cannot share hosts
         with own.network():
