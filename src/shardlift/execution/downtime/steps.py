@@ -17,6 +17,7 @@ from shardlift.execution.steps.safety_check import safety_check
 from shardlift.execution.steps.traffic_removal import traffic_removal
 from shardlift.hosts.at_once import on_each
 from shardlift.model import Kept, SubStep
+from shardlift.model.sub_step import STOPPING
 from shardlift.text.printed import named
 from shardlift.text.readable import size, some
 from shardlift.text.remedy import advise
@@ -104,7 +105,7 @@ class DowntimeSteps:
             return stopped
         if self._downtime.changed:
             return replace(stopped, evidence={**ctx.evidence_of(SubStep.NODE_SHUTDOWN), **stopped.evidence})
-        await ctx.report({"waiting_for": "the host to save the data directory for a rollback"})
+        await ctx.report({"waiting_for": "the host to save the data directory for a rollback", STOPPING: True})
         ctx.check_lease()
         kept_bytes = self._kept_bytes[ctx.node.name] = await ctx.keeper.keep_data(ctx.node, key=ctx.task_id)
         await self._after_last_tree(ctx)

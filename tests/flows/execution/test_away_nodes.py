@@ -1,0 +1,46 @@
+"""A task reports each node that it has stopped. After Ctrl-C, a command continues only for such nodes."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from shardlift.model import Policy, Strategy, Task, TaskStatus
+from shardlift.summary.phase import Absence, away_nodes
+from tests.support.clusters.worlds import Crash, Lab, open_lab
+
+VIRTUAL_TIME = True
+
+
+async def list_misreported_effects(lab: Lab, task: Task) -> list[tuple[str, ...]]:
+    """Interrupt the task once after each change of a host. Return those after which it hides a stopped node."""
+    met, misreported = [], []
+
+    def crash_once(*point: str) -> None:
+        if point[0] == "after" and point[1].startswith("host.") and point not in met:
+            met.append(point)
+            raise Crash
+
+    lab.fault = crash_once
+    while task.status is TaskStatus.RUNNING:
+        try:
+            task = await lab.drive()
+        except Crash:
+            away = away_nodes(task := await lab.task(task))
+            stopped = [name for name, node in lab.world.nodes.items() if node.pid is None]
+            if any(away.get(name) is not Absence.STOPPED for name in stopped):
+                misreported.append(met[-1])
+    assert (task.status, bool(met)) == (TaskStatus.SUCCESS, True)
+    return misreported
+
+
+async def test_a_rolling_upgrade_reports_each_stopped_node(fast_home: Path) -> None:
+    async with open_lab(fast_home) as lab:
+        assert await list_misreported_effects(lab, await lab.submit(Strategy.IN_PLACE)) == []
+
+
+async def test_a_full_cluster_restart_and_its_rollback_report_each_stopped_node(fast_home: Path) -> None:
+    async with open_lab(fast_home, nodes=2, data_only=1) as lab:
+        upgrade = await lab.submit(Strategy.IN_PLACE, policy=Policy(downtime=True))
+        assert await list_misreported_effects(lab, upgrade) == []
+        rollback = await lab.service.way_back.rollback(await lab.task(upgrade))
+        assert await list_misreported_effects(lab, rollback) == []
