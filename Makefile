@@ -122,8 +122,11 @@ test-hosts: bundle ## real hosts under faults, with systemd, SSH, apt, dnf and a
 	@$(PROGRAMS) chromium
 	@$(PYTEST) tests/long/hosts -n 0 --timeout 3600 $(ARGS)
 
+# Distributions ship Compose 2, which treats profiles and dependencies differently.
+ON_COMPOSE_2 := tests/real/compose/test_resolved_edits.py $(addprefix tests/long/compose/,test_other_services.py test_version_variable.py)
 test-compose: $(STAMP) ## Compose projects with both engines, under faults, and each refusal; needs root
-	@$(PYTEST) tests/long/compose -n 0 --timeout 7200 $(ARGS)
+	@$(PYTEST) tests/long/compose -n 0 --timeout 7200 $(ARGS) $(OR_NO_TESTS)
+	@COMPOSE_TEST_VERSION=2.29.7 $(PYTEST) $(ON_COMPOSE_2) -n 0 $(ARGS) $(OR_NO_TESTS)
 
 test-clients: $(STAMP) ## the SDKs of Python, Go and Node and otcextensions on real hosts; needs root (except with ARGS="-k simulated")
 	@$(PROGRAMS) go node

@@ -55,6 +55,11 @@ def _find_compose() -> Path:
     return base.complete(directory, install) / "bin/docker-compose"
 
 
+def _configure_client(directory: Path) -> None:
+    (directory / "cli-plugins").mkdir(parents=True)
+    (directory / "cli-plugins/docker-compose").symlink_to(_find_compose())
+
+
 @dataclass(frozen=True)
 class DockerEngine:
     """Debian 12's Docker. `other_engines.py` has the variants."""
@@ -98,8 +103,7 @@ class DockerEngine:
 
     def create(self) -> None:
         programs, log = find_programs() / "usr", self.home / "engine.log"
-        (self.home / "client/cli-plugins").mkdir(parents=True)
-        (self.home / "client/cli-plugins/docker-compose").symlink_to(_find_compose())
+        _configure_client(self.home / "client")
         _start(self._group / "namespaces", "unshare", "--mount", "--net", "sh", "-ec", _NAMESPACES, self.home, log=log)
         self._wait_for((self.home / "ready").exists)
         registry = self.home / "registry.yml"
@@ -149,8 +153,10 @@ class DockerEngine:
         (home / "ops").mkdir()
         shutil.copy(key.with_suffix(".pub"), home / "authorized_keys")
         (home / "authorized_keys").chmod(0o644)
-        os.chown(home / "ops", 4321, 4321)
-        variables = self.environment | {"PATH": f"{self.programs}:/usr/bin:/bin"}
+        _configure_client(client := home / "ops/.docker")  # Compose 2 writes to it
+        for directory in (client, home / "ops"):
+            os.chown(directory, 4321, 4321)
+        variables = self.environment | {"PATH": f"{self.programs}:/usr/bin:/bin", "DOCKER_CONFIG": str(client)}
         (home / "sshd_config").write_text(
             f"ListenAddress 127.0.0.1\nHostKey {key}\nAuthorizedKeysFile {home}/authorized_keys\nStrictModes no\n"
             f"PidFile none\nSetEnv {' '.join(f'{name}={value}' for name, value in variables.items() if value)}\n"

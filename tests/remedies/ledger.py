@@ -167,6 +167,9 @@ LEDGER: dict[str, Tried | Untried] = {
     "pending_edits.advise_pending_edit": Tried(
         1, f"{_COMPOSE}test_other_services.py::test_an_edit_during_the_task_is_applied_only_by_the_user"
     ),
+    "checks._advise_next_up": Tried(
+        1, f"{_COMPOSE}test_version_variable.py::test_labels_env_files_and_a_setup_job_do_not_keep_the_old_version"
+    ),
     "containers.advise_mount": Tried(2, f"{_COMPOSE}test_refusals.py::test_data_inside_the_container"),
     "dashboards._wait_until_ready": Tried(
         1, f"{_COMPOSE}test_faults.py::test_dashboards_that_do_not_start_leave_the_nodes_upgraded"

@@ -19,11 +19,14 @@ def test_labels_env_files_and_a_setup_job_do_not_keep_the_old_version(project: P
     files, text, app = project.record_files(), project.read(), project.inspect("app")["Id"]
     project.adopt()
 
-    assert "app, setup" in project.run(*UPGRADE)
+    printed = project.run(*UPGRADE)
 
+    assert "app, setup" in printed
     assert (project.read(), project.read(".env")) == (text, f"VERSION={FAKE_NEW}\n")
     node = project.inspect("search")
     assert (node["Config"]["Labels"]["version"], project.inspect("app")["Id"]) == (f"v{FAKE_NEW}", app)
+    assert "docker compose up -d --no-deps setup" in printed
+    project.compose("up", "-d", "--no-deps", "setup")
     project.compose("up", "-d")
     assert project.inspect("search")["State"]["StartedAt"] == node["State"]["StartedAt"]
     project.run("task", "rollback", NAME, "--yes", "--watch")

@@ -10,6 +10,7 @@ from dataclasses import replace
 from shardlift.hosts.compose.container import Container, is_below
 from shardlift.hosts.compose.container_files import check_node_files
 from shardlift.hosts.compose.dashboards_checks import check_dashboards_files, check_dashboards_user
+from shardlift.hosts.compose.definitions import list_dependencies
 from shardlift.hosts.compose.discovery import list_label_files, probe_node
 from shardlift.hosts.compose.drift import check_drift
 from shardlift.hosts.compose.file_edit import File
@@ -23,6 +24,7 @@ from shardlift.hosts.compose.state import Upgrade
 from shardlift.model import Finding, Version
 from shardlift.model.access import ComposeNode
 from shardlift.model.containers import advise_mount
+from shardlift.text.printed import command
 from shardlift.text.readable import some
 from shardlift.text.remedy import advise
 
@@ -186,8 +188,17 @@ async def check_surroundings(services: Services, sources: Sources, upgrade: Upgr
         yield warn("", "the upgraded services will keep exact tags", upgrade.final.obstacle, upgrade.final.remedy)
     if upgrade.final.affected:
         reason = "your next `up -d` will recreate other services that use the version variable"
-        remedy = "run it when convenient. Setup jobs get the new version; other services keep their images"
-        yield warn("", reason, some(upgrade.final.affected), remedy)
+        yield warn("", reason, some(upgrade.final.affected), _advise_next_up(sources, upgrade))
+
+
+def _advise_next_up(sources: Sources, upgrade: Upgrade) -> str:
+    """When Compose 2 recreates a service, it also restarts the services that depend on it, all at the same time."""
+    effect = "Setup jobs get the new version; other services keep their images"
+    dependencies = sorted(list_dependencies(sources.model, upgrade.plans) & {*upgrade.final.affected})
+    if not dependencies:
+        return f"run it when convenient. {effect}"
+    up = " && ".join(command("docker compose up -d --no-deps {}", service) for service in dependencies)
+    return advise("after the upgrade, first run `{}`, or Compose may also restart the nodes. {}", up, effect)
 
 
 def _list_clients(sources: Sources, upgraded: Sequence[str], nodes: Sequence[str]) -> list[str]:

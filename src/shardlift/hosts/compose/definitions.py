@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import json
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 from shardlift.hosts.compose.project import Model
@@ -43,6 +43,16 @@ def list_changed_keys(before: Mapping[str, Any], after: Mapping[str, Any]) -> li
 def list_changed_services(before: Model, after: Model) -> set[str]:
     names = {*before["services"], *after["services"]}
     return {name for name in names if flatten_definition(before, name) != flatten_definition(after, name)}
+
+
+def list_dependencies(model: Model, services: Iterable[str]) -> set[str]:
+    """Return the services that these depend on, directly or indirectly."""
+    found, pending = set[str](), list(services)
+    while pending:
+        new = {*model["services"].get(pending.pop(), {}).get("depends_on", ())} - found
+        found |= new
+        pending += new
+    return found
 
 
 def get_environment(model: Model, service: str) -> dict[str, str]:

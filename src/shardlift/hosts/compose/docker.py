@@ -13,7 +13,7 @@ from typing import Any
 
 from shardlift.errors import DriverError
 from shardlift.hosts.compose.container import LABEL, SECRET_LENGTH_MIN, Container
-from shardlift.hosts.compose.invocation import ALL_PROFILES, Invocation, build_invocation, build_model_invocation
+from shardlift.hosts.compose.invocation import Invocation, build_model_invocation
 from shardlift.hosts.compose.variables import advise_variables
 from shardlift.hosts.configuration.change import shown
 from shardlift.hosts.protocol import Completed, HostUnreachableError
@@ -32,7 +32,6 @@ _WARNING = re.compile(r"level=warning|^WARN")  # about unset variables, whose na
 _REQUIRED_VARIABLE = re.compile(r"required variable \"?(\w{1,200})\"? is missing a value")
 # Without an underscore, the name could be the rest of a password that contains `$`.
 _UNSET_VARIABLE = re.compile(r'"([A-Z0-9]{1,50}_[A-Z0-9_]{1,200})\\?" variable is not set')
-_CHANGES_CONTAINER = re.compile(r"\b(Recreate|Stopping|Removing)\b")
 _LIST = 'ids=$(docker ps --all --quiet "$@") && { test -z "$ids" && echo [] || docker inspect $ids; }'
 _EXEC = 'id=$(docker ps --quiet --latest "$@") && exec docker exec -i "$id" bash -c "$RELAY" relay "$PORT"'
 _READY = b"shardlift-relay\n"
@@ -99,19 +98,6 @@ class Docker:
         if missing := sorted(set(_UNSET_VARIABLE.findall(result.stderr))):
             raise build_error(problem, result, f"fix the cause. {advise_variables(missing, self.project)}")
         raise build_error(problem, result)
-
-    async def recreate(self, service: str, *options: str, start: bool) -> None:
-        """Bring the service's container in line with the files. Anonymous volumes are kept. `options`: of `up`."""
-        up = ("up", "--detach" if start else "--no-start", "--no-deps", "--no-build", "--pull", "missing", *options)
-        invocation = build_invocation(self.project, (ALL_PROFILES, *up, service), detached=True)
-        await self.run_compose(invocation, action=f"recreate {service}", timeout_s=LONG_TIMEOUT_S)
-
-    async def would_recreate(self, *services: str) -> bool:
-        """Whether `up -d` would replace or remove a container of these services. `config --hash` is unreliable."""
-        dry_run = ("--dry-run", "up", "--no-start", "--no-deps", "--no-build", "--pull", "never", *services)
-        action = f"check the files of {', '.join(services)}"
-        result = await self.run_compose(build_invocation(self.project, (ALL_PROFILES, *dry_run)), action=action)
-        return _CHANGES_CONTAINER.search(result.stdout.decode(errors="replace") + result.stderr) is not None
 
     async def run_model(self, name: str, model: Mapping[str, Any], *arguments: str, action: str) -> None:
         """Run a Compose command on a resolved model, as the project `name`."""

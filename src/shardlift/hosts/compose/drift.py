@@ -28,7 +28,7 @@ async def check_drift(services: Services, sources: Sources, container: Container
         return block(service, _DIFFERS, f"{some(docker.project.files)} does not define it", remedy)
     if HOLD_MESSAGE in str(sources.services[service].get("entrypoint")):  # an interrupted task has written this
         return None
-    if not await docker.would_recreate(service):
+    if not await services.project.would_recreate(service):
         return await _check_injected_files(services, sources, container)
     environment = sources.services[service].get("environment", {})
     differing = [name for name, value in environment.items() if _differs(value, container.environment.get(name))]

@@ -63,7 +63,7 @@ class PendingEdits:
         if not edited:
             return
         is_ours = any(one.id == recorded.placeholder for one in await self._docker.list_services(service))
-        if is_ours or await self._docker.would_recreate(service):
+        if is_ours or await self._project.would_recreate(service):
             raise PendingEditError(
                 f"the service {service} was edited during the task: {some(edited)}",
                 remedy=advise("{}; then try again", advise_pending_edit(service)),

@@ -1,4 +1,4 @@
-"""Reads and writes the files of a project. Only Compose resolves them, so that they mean what they mean to the user."""
+"""Reads, writes and applies the files of a project. Only Compose resolves them, as it does for the user."""
 
 from __future__ import annotations
 
@@ -7,22 +7,25 @@ import json
 import posixpath
 import re
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any
+from functools import partial
+from typing import Any, TypeVar
 
 from shardlift.errors import DriverError
 from shardlift.hosts.compose.compose_file import ComposeFile, list_includes
-from shardlift.hosts.compose.docker import Docker, build_error
+from shardlift.hosts.compose.docker import LONG_TIMEOUT_S, Docker, build_error
 from shardlift.hosts.compose.file_edit import File, FileEdit
 from shardlift.hosts.compose.invocation import ALL_PROFILES, build_invocation, build_preview_invocation, name_mirror
 from shardlift.hosts.compose.variables import parse_env_file
 
+T = TypeVar("T")
 Model = Mapping[str, Any]
 """The output of `docker compose config`. It contains passwords, and must never be logged."""
 
 # Profiles that are not in use can lack their `env_file`, or be alternatives with the same `container_name`.
 _PROFILE_ERROR = re.compile(r"(?i)env file|failed to load|container name")
+_CHANGES_CONTAINER = re.compile(r"\b(Recreate|Stopping|Removing)\b")
 _MISSING = 3
 _INCLUDES_MAX = 200
 # Root does not open a name in another user's directory, so it becomes that user.
@@ -99,12 +102,37 @@ class Project:
         """
         undo, apply = ([edit for edit in edits if not edit.file.volume] for edits in (undo, apply))
         texts = {file.path: after for file, before, after in await self._plan_rewrite(undo, apply) if after != before}
+        return await self._run_with_profiles(partial(self._resolve, texts))
+
+    async def recreate(self, service: str, *options: str, start: bool) -> None:
+        """Bring the service's container in line with the files. Anonymous volumes are kept. `options`: of `up`."""
+        up = ("up", "--detach" if start else "--no-start", "--no-deps", "--no-build", "--pull", "missing", *options)
+
+        async def run(profiles: Sequence[str]) -> None:
+            invocation = build_invocation(self._docker.project, (*profiles, *up, service), detached=True)
+            await self._docker.run_compose(invocation, action=f"recreate {service}", timeout_s=LONG_TIMEOUT_S)
+
+        await self._run_with_profiles(run)
+
+    async def would_recreate(self, *services: str) -> bool:
+        """Whether `up -d` would replace or remove a container of these services. `config --hash` is unreliable."""
+        dry_run = ("--dry-run", "up", "--no-start", "--no-deps", "--no-build", "--pull", "never", *services)
+
+        async def run(profiles: Sequence[str]) -> bool:
+            invocation = build_invocation(self._docker.project, (*profiles, *dry_run))
+            result = await self._docker.run_compose(invocation, action=f"check the files of {', '.join(services)}")
+            return _CHANGES_CONTAINER.search(result.stdout.decode(errors="replace") + result.stderr) is not None
+
+        return await self._run_with_profiles(run)
+
+    async def _run_with_profiles(self, run: Callable[[Sequence[str]], Awaitable[T]]) -> T:
+        """Call `run` with the options that enable all profiles or, if Compose rejects that, the profiles in use."""
         try:
-            return await self._resolve(texts, ALL_PROFILES)
+            return await run([ALL_PROFILES])
         except DriverError as error:
             if not _PROFILE_ERROR.search(error.message):
                 raise
-        return await self._resolve(texts, *(f"--profile={name}" for name in await self._list_used_profiles()))
+        return await run([f"--profile={name}" for name in await self._list_used_profiles()])
 
     async def _list_used_profiles(self) -> set[str]:
         """For each service with a container, return its profile with the fewest services that have none."""
@@ -117,8 +145,8 @@ class Project:
         unused = Counter(name for service in profiles.keys() - used for name in profiles[service])
         return {min(names, key=lambda name: unused[name]) for service in used if (names := profiles.get(service))}
 
-    async def _resolve(self, texts: Mapping[str, str], *options: str) -> Model:
-        project, mirror, arguments = self._docker.project, name_mirror(), (*options, "config", "--format", "json")
+    async def _resolve(self, texts: Mapping[str, str], profiles: Sequence[str]) -> Model:
+        project, mirror, arguments = self._docker.project, name_mirror(), (*profiles, "config", "--format", "json")
         if texts:
             texts = await self._redirect_includes(texts, mirror)
             invocation = build_preview_invocation(project, mirror, texts, arguments)

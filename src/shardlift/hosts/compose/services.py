@@ -64,7 +64,7 @@ class Services:
     async def open_helper(self, node: ComposeNode) -> Helper:
         """Return the helper for a node's mounts. After `docker compose down`, a stopped container provides them."""
         if (container := await self.find(node.service)) is None:
-            await self.docker.recreate(node.service, start=False)
+            await self.project.recreate(node.service, start=False)
         return self.make_helper(node, container or await self.require(node.service))
 
     def make_helper(self, node: ComposeNode, container: Container) -> Helper:
@@ -88,7 +88,7 @@ class Services:
     async def replace(self, service: str, *, force: bool) -> None:
         """Recreate and start a service that is not a node. `force`: even if Compose sees no change."""
         await self.pending_edits.require_none(service)
-        await self.docker.recreate(service, *(["--force-recreate"] if force else []), start=True)
+        await self.project.recreate(service, *(["--force-recreate"] if force else []), start=True)
         await self.pending_edits.forget(service)
 
     async def hold(self, node: ComposeNode) -> Container:
@@ -109,7 +109,7 @@ class Services:
             await self.project.write(File(file.name), file.text, file.hold(service))
         if before is not None and before.is_held:
             return before
-        await self.docker.recreate(service, "--timeout=60", start=True)
+        await self.project.recreate(service, "--timeout=60", start=True)
         held = await self.require(service)
         if not held.is_held:
             await self.stop(service, 60)
@@ -154,14 +154,14 @@ class Services:
         if container.status == "created":
             definition = (await self.project.resolve())["services"][service]
             if _START_ACTIONS & definition.keys():
-                await self.docker.recreate(service, "--no-recreate", start=True)
+                await self.project.recreate(service, "--no-recreate", start=True)
                 return
         await self.docker.run("docker", "start", container.id, action=f"start {service}")
 
     async def _recreate_verified(self, node: ComposeNode, state: State) -> Container:
         """Create the container, and check its image and its data mounts before it starts. Otherwise hold it again."""
         service = node.service
-        await self.docker.recreate(service, "--timeout=0", start=False)
+        await self.project.recreate(service, "--timeout=0", start=False)
         await self.pending_edits.forget(service)
         container, plan, problem = await self.require(service), state.find_plan(service), None
         found = list_data_sources(node, container)

@@ -54,7 +54,7 @@ async def verify_result(services: Services, names: Iterable[str]) -> None:
     containers, affected = await services.docker.list_services(), set(names)
     affected |= {sidecar.service for service in affected for sidecar in list_sidecars(containers, service)}
     running = {one.service: one for one in containers if one.service in affected and one.is_active}
-    if running and await services.docker.would_recreate(*sorted(running)):
+    if running and await services.project.would_recreate(*sorted(running)):
         sources = await services.project.load()
         for container in running.values():
             if drift := await check_drift(services, sources, container):
