@@ -114,10 +114,12 @@ def create_site(rack: Rack, tmp_path: Path, fast_home: Path, monkeypatch: pytest
 @pytest.mark.parametrize("commit", _WITH_ROLLBACK)
 def test_rollback_data_is_restored(create_site: CreateSite, commit: str, kind: str, tmp_path: Path) -> None:
     site = create_site(commit, kind, count=1)
-    if (commit, kind) == ("1f3a1b29", "archive"):  # that release can install only an uncompressed one
+    if kind == "archive":
         archive = fakes() / archive_name("opensearch", TARGET)
-        (tmp_path / archive.stem).write_bytes(gzip.decompress(archive.read_bytes()))
-        site.earlier.run("image", "add", str(tmp_path / archive.stem))
+        if commit == "1f3a1b29":  # that release can install only an uncompressed one
+            (tmp_path / archive.stem).write_bytes(gzip.decompress(archive.read_bytes()))
+            archive = tmp_path / archive.stem
+        site.earlier.run("image", "add", str(archive))
     site.earlier.run(*_DOWNTIME)
     site.create_index("newer")
     site.update_shardlift(agent=True).run(*_ROLLBACK)
