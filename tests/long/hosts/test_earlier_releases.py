@@ -83,9 +83,10 @@ class Site:
         show = "systemctl show --value -p MainPID opensearch"
         return [int(self.books.rack.run(host, show)) for host in self.books.hosts]
 
-    def assert_finished(self, version: str) -> None:
+    def assert_finished(self, version: str, *, after_recovery: bool = False) -> None:
+        """`after_recovery`: an earlier revert or rollback has set files aside, which stay after the next upgrade."""
         books = self.books
-        asyncio.run(nothing_left(books.rack, books.hosts, recovered=version == VERSION))
+        asyncio.run(nothing_left(books.rack, books.hosts, recovered=after_recovery or version == VERSION))
         assert versions_of(books) == [version] * len(books.hosts)
         assert books.call("GET", "/_cluster/health").json()["status"] == "green"
         assert books.call("HEAD", "/books").is_success
@@ -197,7 +198,7 @@ def test_an_earlier_agent_restarts_reverts_and_upgrades(create_site: CreateSite,
     assert versions_of(site.books) == [VERSION] * 3
     break_version(site.books, "")
     operator.run(*_RETRY)
-    site.assert_finished(TARGET)
+    site.assert_finished(TARGET, after_recovery=commit not in _WITH_UNSAFE_AGENT)
     site.assert_nothing_unsafe_ran()
 
 
@@ -221,7 +222,7 @@ def test_an_earlier_agent_upgrades_with_downtime_rolls_back_and_finalizes(create
     site.assert_finished(VERSION)
     operator.run(*_DOWNTIME)
     operator.run("task", "finalize", "books")
-    site.assert_finished(TARGET)
+    site.assert_finished(TARGET, after_recovery=commit not in _WITH_UNSAFE_AGENT)
     site.assert_nothing_unsafe_ran()
 
 
