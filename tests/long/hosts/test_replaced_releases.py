@@ -107,11 +107,13 @@ def test_the_agent_and_the_wrong_rollback_data_of_an_earlier_release(
     log_in(books, monkeypatch)
     monkeypatch.setenv("SHARDLIFT_CLUSTER_LEASE_S", "60")  # a busy machine stops processes for seconds
     agent.install(earlier.run("host", "agent"))
-    earlier.run(*agent.adoption)
-    assert f"--to opensearch:{TARGET}" in operator.run(*_RESTART, code=3)
-    printed = operator.run(*_CHECK, code=3)
+    separate = Operator(books, tmp_path / "separate")  # the earlier release could not open a migrated database
+    separate.run(*agent.adoption)
+    assert f"--to opensearch:{TARGET}" in separate.run(*_RESTART, code=3)
+    printed = separate.run(*_CHECK, code=3)
     assert (_NO_ROLLBACK in printed, "shardlift host agent" in printed) == (True, True)
 
+    earlier.run(*agent.adoption)
     earlier.run(*_UPGRADE)
     started = start_times(books)
     agent.install(command(fast_home, "host", "agent"))
