@@ -36,6 +36,7 @@ WHERE step.status = 'SUCCESS' AND task.status = 'RUNNING' GROUP BY task_id"""
 # Only the page begins a group, with this call.
 _GROUP = f"""
 import asyncio
+from dataclasses import replace
 from shardlift.server.backends import open_home_service
 from shardlift.service.service import Settings, UpgradeRequest  # each release has them there
 
@@ -43,7 +44,10 @@ async def queue():
     async with open_home_service(Settings()) as service:
         clusters = [await service.cluster(name) for name in ("group-1", "group-2")]
         requests = [UpgradeRequest(one.id, "{_OS_3}", batch_size=2) for one in clusters]
-        await service.upgrade_paths.queue(requests, snapshot=True)
+        if hasattr(service, "upgrades"):
+            await service.upgrades.queue([replace(one, snapshot=True) for one in requests])
+        else:  # up to 46806acb
+            await service.upgrade_paths.queue(requests, snapshot=True)
 
 asyncio.run(queue())
 """

@@ -39,7 +39,7 @@ def take(site: Site, folder: Path) -> None:
         browser = playwright.chromium.launch(executable_path=needs.chromium(), args=["--disable-dev-shm-usage"])
         page = signed_in(site, browser, "/clusters/demo")
         page.wait_for_timeout(30_000)  # the level before the upgrade
-        page.goto(f"{site.url}/clusters/demo/upgrade?image=opensearch:3.4.0&canary=yes")
+        page.goto(f"{site.url}/clusters/demo/upgrade?image=opensearch:3.4.0&canary=yes&snapshot=yes")
         press(page, "Start the upgrade")
         see(page, "approval: the canary")
         expect(page.locator("#log")).to_be_visible(timeout=_PATIENCE_MS)

@@ -23,7 +23,7 @@ from tests.support.terminal import screens, terminal
 
 TARGET = Path(__file__).parents[1] / "docs" / "images" / "terminal.svg"
 CREATE = "cluster create prod --driver sim --image opensearch:2.19.4 --zones a,b,c --data 2GiB --speed 6"
-UPGRADE = "upgrade prod --to 3.8 --canary --watch"
+UPGRADE = "upgrade prod --to 3.8 --snapshot --canary --watch"
 STILL = r"(?=.*node 2 of 3)(?=.*Node start)(?=.*yellow)"
 COLUMNS = 84
 FRAME_S, READING_S, END_S, WHOLE_S = 0.25, 3.0, 4.0, 0.02

@@ -94,6 +94,12 @@ def press(page: Page, name: str) -> None:
     page.locator("main .btn:visible").filter(has_text=re.compile(rf"^\s*{re.escape(name)}")).first.click()
 
 
+def approve_without_snapshot(page: Page) -> None:
+    press(page, "Approve")
+    page.get_by_label("Yes, although this upgrade can never be undone").check()
+    press(page, "Approve the canary")
+
+
 @pytest.fixture
 def site(fast_home: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
     with running_site(fast_home, monkeypatch) as made:

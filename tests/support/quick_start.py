@@ -11,8 +11,8 @@ import sys
 import tempfile
 import threading
 import time
-from collections.abc import Mapping
-from contextlib import suppress
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from types import MappingProxyType
 
@@ -85,6 +85,21 @@ class Shardlift:
 
     def kill(self) -> None:
         self.send_signal(signal.SIGKILL)
+
+
+@contextmanager
+def started(*words: str) -> Iterator[Shardlift]:
+    """The command in a process of its own, which ends with the block."""
+    with tempfile.TemporaryDirectory() as folder:
+        output = Path(folder) / "output"
+        process = Shardlift(
+            Path(os.environ["SHARDLIFT_HOME"]), *words, output=output, errors=output.with_suffix(".err")
+        )
+        try:
+            yield process
+        finally:
+            process.kill()
+            process.wait(30)
 
 
 def command(home: Path, *words: str) -> str:

@@ -1,6 +1,6 @@
 """The root command, and the one place that turns errors into messages and exit codes.
 
-Exit codes: 0 done, 1 failed, 2 wrong usage, 3 refused, 4 not found, 5 busy, 130 ended by Ctrl-C.
+Exit codes: 0 done, 1 failed, 2 wrong usage, 3 refused, 4 not found, 5 busy, 6 timeout, 130 Ctrl-C, 143 SIGTERM.
 """
 
 from __future__ import annotations
@@ -24,10 +24,13 @@ import typer
 from typer.core import TyperGroup
 from typer.main import get_command, get_group
 
-from shardlift.cli.connection.session import Session
+from shardlift.cli.connection.deadline import TIMED_OUT
+from shardlift.cli.connection.session import Session, make_early_timeout
 from shardlift.cli.display.output import INTERRUPTED, print_error, print_unexpected, say
+from shardlift.cli.display.termination import TERMINATED, handle_sigterm
 from shardlift.cli.help.pages import print_help, print_root_help
-from shardlift.errors import ShardliftError, UsageError
+from shardlift.cli.help.suggestions import suggest_command
+from shardlift.errors import BusyError, ShardliftError, UsageError
 
 _OBJECTS_FIRST, _OBJECTS_LATER = 500_000, 50_000  # new objects until the garbage collector runs
 
@@ -151,7 +154,7 @@ def root(
     Run `shardlift COMMAND --help` for options and examples, and `shardlift docs` for the manual. SHARDLIFT_HOME sets
     the state directory.
 
-    Exit codes: 0 success, 1 failed, 2 invalid usage, 3 refused, 4 not found, 5 busy.
+    Exit codes: 0 success, 1 failed, 2 invalid usage, 3 refused, 4 not found, 5 busy, 6 timeout.
     """
     context.obj.url = url or None
 
@@ -165,7 +168,11 @@ def run(arguments: Sequence[str], session: Session | None = None) -> int:
     """Run one command and return its exit code. Never raise."""
     session = session or Session()
     try:
-        return _run(arguments, session)
+        code = _run(arguments, session)
+        if code == INTERRUPTED and session.deadline.has_expired:  # before there was a task to follow
+            print_error(make_early_timeout(session), as_json="--json" in arguments)
+            return TIMED_OUT
+        return code
     finally:
         session.close()
 
@@ -175,11 +182,15 @@ def _run(arguments: Sequence[str], session: Session) -> int:
     try:
         code = _root_command()(args=list(arguments), prog_name="shardlift", standalone_mode=False, obj=session)
     except ShardliftError as error:
+        if isinstance(error, BusyError) and error.field == "cluster" and session.is_in_process:
+            from shardlift.cli.display.status import explain_busy_cluster  # noqa: PLC0415 - rarely needed
+
+            explain_busy_cluster(session, error)
         print_error(error, as_json=as_json)
         return error.exit_code
     except typer.TyperException as error:
         if text := error.format_message():  # without a text, Typer has shown the help
-            print_error(UsageError(text, remedy="add --help to see all options"), as_json=as_json)
+            print_error(UsageError(text, remedy=suggest_command(arguments)), as_json=as_json)
         return error.exit_code
     except (KeyboardInterrupt, typer.Abort):
         say("interrupted")
@@ -207,9 +218,11 @@ def main() -> None:
     # Imports make many objects and no garbage. So the first collection comes late, and a short command has none.
     gc.set_threshold(_OBJECTS_FIRST)
     gc.callbacks.append(lambda _phase, _info: gc.set_threshold(_OBJECTS_LATER))
-    code = run(sys.argv[1:])
+    session = Session()
+    handle_sigterm(session)
+    code = run(sys.argv[1:], session)
     gc.freeze()  # otherwise Python searches all objects for garbage, several times, while it ends
-    sys.exit(code)
+    sys.exit(TERMINATED if session.is_terminated else code)
 
 
 def _write_down(error: BaseException, session: Session) -> Path:

@@ -50,8 +50,8 @@ class Job:
     """Work that the runner continues after a crash. It stores no position: each stage finds out whether it is done.
 
     `request`: whole; each hop takes it with its own one of `images`. `task_ids`: of the hops that have begun.
-    `rebuilds`: the indices that it has begun to rebuild, or is about to. `reindex`: it may rebuild indices between two
-    hops. `snapshot`: it takes one before the first hop. `after`: the job of its group that must succeed first.
+    `rebuilds`: the indices that it has begun to rebuild, or is about to.
+    `after`: the job of its group that must succeed first.
     `group_id`: the same for all jobs that were stored together; None for one that began with its first task.
     `aborting`: it was aborted or has an `error`, and only runs until all indices accept writes again, or its sandbox
     is gone. `waits.until`: when the runner tries again. `progress`: `stage`, and the counts of an `Operation`.
@@ -69,8 +69,6 @@ class Job:
     task_ids: tuple[str, ...] = ()
     last_hop: LastHop | None = None
     rebuilds: tuple[Rebuild, ...] = ()
-    reindex: bool = False
-    snapshot: bool = False
     after: str | None = None
     group_id: str | None = None
     aborting: bool = False
@@ -103,8 +101,8 @@ class Job:
             created_at=self.created_at,
             ended_at=self.ended_at,
             waits=waits,
-            reindex=self.reindex,
-            snapshot=self.snapshot,
+            reindex=self.request.reindex,
+            snapshot=self.request.snapshot,
             group_id=self.group_id,
         )
 

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
-from typing import Generic, Literal, TypeVar
+from dataclasses import KW_ONLY, dataclass, field, fields
+from enum import StrEnum, auto
+from typing import Any, Generic, Literal, TypeVar
 
 from shardlift.model import (
     Cluster,
@@ -64,28 +65,79 @@ class CreateCluster:
     simulation: Simulation | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class UpgradeRequest:
-    """An upgrade of all nodes. `strategy` None takes the cluster's own.
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RuleOptions:
+    """The options of a request that rules read. Each field reaches `RuleInput` under the same name.
 
-    `upgrade_type` is one of CSS: `same` (a newer image of the same version), `cross` (another version of the same
-    engine), `cross-engine`, or None for any. `backup_check`: every index must be in a successful snapshot.
-    `load_check`: refuse while the nodes are under load. `policy`: how the task goes from node to node.
-    `rehearse`: over SSH, first start a copy of each node with the image. None: an upgrade does, a check does not.
-    `needs_batches`: refuse if each node would stop alone, for clients that see no plan beforehand.
+    `backup_check`: every index must be in a successful snapshot. `load_check`: refuse while the nodes are under load.
+    `batch_size`: the maximum number of nodes that stop together.
+    """
+
+    backup_check: bool = False
+    load_check: bool = False
+    batch_size: int = 1
+
+
+RULE_FLAGS = tuple(option.name for option in fields(RuleOptions) if option.default is False)
+"""The Boolean rule options. The API, the web UI and the command line all use these names."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TaskOptions(RuleOptions):
+    """The options of a request that apply to each of its tasks.
+
+    `policy`: how the task proceeds from node to node. `rehearse`: with host access, first start a copy of each node
+    with the image; None means yes for a task, and no for a check. `needs_batches`: refuse if each node would stop
+    alone, for clients that see no plan beforehand.
+    """
+
+    agency: str = ""
+    policy: Policy = field(default_factory=Policy)
+    rehearse: bool | None = None
+    needs_batches: bool = False
+
+
+def extract_options(source: RuleOptions, kind: type[RuleOptions]) -> dict[str, Any]:
+    """Return the values of the options that `kind` declares, as keyword arguments."""
+    return {option.name: getattr(source, option.name) for option in fields(kind)}
+
+
+@dataclass(frozen=True, slots=True)
+class UpgradeRequest(TaskOptions):
+    """An upgrade of all nodes of one cluster. A `strategy` of None selects the cluster's own.
+
+    `upgrade_type` is a CSS type: `same` (a newer image of the same version), `cross` (another version of the same
+    engine), `cross-engine`, or None for any. `via`: images that the upgrade path must include, in order. `snapshot`:
+    take one first, and again if a later hop needs one. `reindex`: rebuild the indices that the next hop cannot open.
     """
 
     cluster_id: str
     image: str
     strategy: Strategy | None = None
-    agency: str = ""
+    _: KW_ONLY
     upgrade_type: str | None = None
-    backup_check: bool = False
-    load_check: bool = False
-    batch_size: int = 1
-    policy: Policy = field(default_factory=Policy)
-    rehearse: bool | None = None
-    needs_batches: bool = False
+    via: tuple[str, ...] = ()
+    snapshot: bool = False
+    reindex: bool = False
+
+
+class UpgradeKind(StrEnum):
+    """How an upgrade is stored.
+
+    TASK: a single task. PATH: a job that starts together with the task of its first hop. GROUP: one job for each
+    cluster, whose first task starts later, after the snapshot or after the previous cluster.
+    """
+
+    TASK = auto()
+    PATH = auto()
+    GROUP = auto()
+
+
+def choose_upgrade_kind(*, clusters: int, hops: int, via: Sequence[str], snapshot: bool) -> UpgradeKind:
+    """Return the simplest kind that can do this upgrade. `hops`: the most that any of the clusters needs."""
+    if clusters > 1 or snapshot:
+        return UpgradeKind.GROUP
+    return UpgradeKind.PATH if hops > 1 or via else UpgradeKind.TASK
 
 
 @dataclass(frozen=True, slots=True)
@@ -153,12 +205,12 @@ Move = MigrateRequest | ReplaceRequest | RestartRequest
 
 
 @dataclass(frozen=True, slots=True)
-class Intent:
+class Intent(TaskOptions):
     """What a task should do with which nodes, for every kind of request.
 
     `chosen`: names of the nodes, None for those that do not run the image yet. `to_zones`: the new zones of those that
     move. `unsaved`: nodes come back with an empty disk, and Shardlift does not evacuate them before. `zones`: the
-    requested change of zones. `rehearse`: the same as in UpgradeRequest. `hosts`: the new host of each node that moves.
+    requested change of zones. `hosts`: the new host of each node that moves.
     `snapshot_first`: a check counts on a snapshot that Shardlift would take. `node_s`: how long a node was away in the
     cluster's last task; None if unknown.
     `skipped`: warnings of names in the request that match no node.
@@ -171,13 +223,6 @@ class Intent:
     unsaved: bool = False
     zones: ZoneChange | None = None
     hosts: Mapping[str, str] = field(default_factory=dict)
-    agency: str = ""
-    backup_check: bool = False
-    load_check: bool = False
-    batch_size: int = 1
-    needs_batches: bool = False
-    policy: Policy = field(default_factory=Policy)
-    rehearse: bool | None = None
     snapshot_first: bool = False
     node_s: float | None = None
     skipped: tuple[Finding, ...] = ()
@@ -188,17 +233,13 @@ class Intent:
         return self.kind is not TaskKind.REBOOTING and not self.policy.operated
 
 
-def upgrade_intent(cluster: Cluster, request: UpgradeRequest) -> Intent:
+def upgrade_intent(cluster: Cluster, request: UpgradeRequest, *, snapshot_first: bool = False) -> Intent:
+    """Return the intent for one hop. `snapshot_first`: its snapshot is still to be taken, so rules may count on it."""
     return Intent(
         kind=TaskKind.UPGRADING,
         strategy=Strategy.IN_PLACE if request.policy.downtime else request.strategy or cluster.strategy,
-        agency=request.agency,
-        backup_check=request.backup_check,
-        load_check=request.load_check,
-        batch_size=request.batch_size,
-        needs_batches=request.needs_batches,
-        policy=request.policy,
-        rehearse=request.rehearse,
+        snapshot_first=snapshot_first,
+        **extract_options(request, TaskOptions),
     )
 
 

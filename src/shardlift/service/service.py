@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import replace
 from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
@@ -20,7 +19,6 @@ from shardlift.errors import DriverError, EngineError, NotFoundError, RefusedErr
 from shardlift.execution.backend import Backend
 from shardlift.hosts.activity import Activities
 from shardlift.hosts.kinds import kind_of
-from shardlift.hosts.protocol import Hosts, Provisioner
 from shardlift.model import (
     Access,
     Cluster,
@@ -42,12 +40,10 @@ from shardlift.model.requests import (
     Page,
     PolicyChange,
     Project,
+    UpgradeKind,
     UpgradeRequest,
-    upgrade_intent,
 )
 from shardlift.model.values.names import did_you_mean
-from shardlift.planning.advice.runbook import Action, runbook
-from shardlift.planning.downtime_request import require_fitting
 from shardlift.service.clusters.adoption import Adopted, Adoption
 from shardlift.service.clusters.creation import ClusterMaker, validate
 from shardlift.service.clusters.hooks import Hooks, HookSet
@@ -55,15 +51,17 @@ from shardlift.service.clusters.repairs import Repairs
 from shardlift.service.clusters.spare_hosts import SpareHosts
 from shardlift.service.home.images import ImageFiles
 from shardlift.service.operations import Operation, Operations, Progress
-from shardlift.service.rights import permit_check, permit_policy, permit_values
+from shardlift.service.rights import permit_values
 from shardlift.service.tasks.comparisons import Comparisons
 from shardlift.service.tasks.control import TaskControl
 from shardlift.service.tasks.groups import Groups
 from shardlift.service.tasks.node_work import NodeWork
 from shardlift.service.tasks.reindexing import IndexRebuilder
 from shardlift.service.tasks.rejection import Rejection
+from shardlift.service.tasks.upgrade_checks import UpgradeChecker
 from shardlift.service.tasks.upgrade_paths import UpgradePaths
-from shardlift.service.tasks.upgrade_types import require_hands, require_type, targets, usual_target
+from shardlift.service.tasks.upgrade_types import require_host_access, targets
+from shardlift.service.tasks.upgrades import Upgrades
 from shardlift.service.tasks.way_back import WayBack
 from shardlift.store.audit import AuditStore
 from shardlift.store.database import Database
@@ -79,14 +77,13 @@ from shardlift.store.snapshots import SnapshotStore
 from shardlift.store.store import Store, require_idle
 from shardlift.system.clock import Clock
 from shardlift.text.remedy import advise
+from shardlift.watching.attendance import Attendance
 from shardlift.watching.following import Follower
 from shardlift.watching.monitor import Monitor
 from shardlift.watching.presence import Presences
-from shardlift.work.admission import Admission, Patience, required_plan
-from shardlift.work.checking.check import check_intent, check_rules, require_checkable
-from shardlift.work.checking.earlier_tasks import with_usual_time
+from shardlift.work.admission import Admission, Patience
+from shardlift.work.checking.check import require_checkable
 from shardlift.work.checking.reports import CheckReport
-from shardlift.work.checking.threads import in_thread_if_large
 from shardlift.work.restores import Restores
 from shardlift.work.snapshots import Snapshots
 
@@ -130,6 +127,7 @@ class Service:
         self.sessions = Sessions(SessionStore(database), clock)
         self.monitor = Monitor(backend, clock)
         self.presences = Presences(backend, clock)
+        self.attendance = Attendance()
         self._hooks = Hooks(HookStore(database, kept.encryption), self.store, backend, settings)
         self._maker = ClusterMaker(
             self.store, self.leases, backend, settings, clock, site=self.sites[1] if self.sites else ""
@@ -141,10 +139,10 @@ class Service:
         self.snapshots = Snapshots(SnapshotStore(database), objects, self.store, backend, clock, held=self.leases.held)
         self.restores = Restores(self.store, objects, self.snapshots, backend, clock, held=self.leases.held)
         jobs = JobStore(database)
-        self.upgrade_paths = UpgradePaths(
-            self.store, jobs, backend, clock, self.admission, self._control, self.snapshots, self.audit
-        )
-        self.groups = Groups(self.store, jobs, backend, self.upgrade_paths, self.check)
+        checker = UpgradeChecker(self.admission, self.snapshots)
+        self.upgrades = Upgrades(self.admission, self.adoption, checker, jobs, self.audit)
+        self.upgrade_paths = UpgradePaths(self.store, jobs, clock, self._control)
+        self.groups = Groups(self.store, jobs)
         self.spare_hosts = SpareHosts(self.store, backend, kept.encryption, self.leases.held)
         self._node_work = NodeWork(
             self.store, backend, settings, clock, self.adoption, self.spare_hosts, self.admission
@@ -258,7 +256,7 @@ class Service:
     async def inspect(self, cluster: Cluster) -> Mapping[str, HostReport]:
         """Return what an upgrade would meet on the host of each node. Raises UsageError without access to them."""
         hosts = self.backend.hosts(cluster)
-        _require_ssh(cluster, hosts)
+        require_host_access(cluster, hosts)
         return await hosts.inspect(cluster.nodes)
 
     @needs(Right.ADOPT)
@@ -339,71 +337,18 @@ class Service:
     # checks and tasks
 
     @needs(Right.CHECK)
-    async def check(
-        self, request: UpgradeRequest, project_id: str | None = None, *, snapshot: bool = False
-    ) -> CheckReport:
-        """Apply every rule to a fresh observation, and plan the upgrade. Changes nothing.
-
-        A rehearsal brings the image to the hosts, and removes it again. `snapshot`: Shardlift would take one first.
-        """
-        cluster = await self.cluster(request.cluster_id, project_id)
-        permit_check(self.backend, cluster)
-        permit_policy(request.policy)
-        require_fitting(request.policy, request.strategy, request.batch_size)
-        cluster = await self.adoption.refreshed(cluster, keep=False)
-        require_checkable(cluster)
-        image = self.backend.target(cluster, request.image or usual_target(cluster, self.backend.images()))
-        intent = replace(upgrade_intent(cluster, request), snapshot_first=snapshot)
-        intent = await with_usual_time(self.store, cluster, intent)
-        if intent.rehearse:
-            _require_ssh(cluster, self.backend.hosts(cluster))
-            report = await self.admission.rehearse(cluster, image, intent)
-        else:
-            with self.activities.recording(cluster.id):
-                report = await check_intent(self.backend, self.clock, cluster, image, intent)
-        return await self.upgrade_paths.after_snapshot(cluster, report) if snapshot else report
-
-    @needs(Right.RUN_TASKS)
-    async def runbook(self, request: UpgradeRequest) -> tuple[Action, ...]:
-        """Return the upgrade as requests and commands for a person. Changes nothing, and raises as `upgrade`."""
-        permit_policy(request.policy)
-        require_fitting(request.policy, request.strategy, request.batch_size)
-        cluster = await self.adoption.refreshed(await self.cluster(request.cluster_id), keep=False)
-        image = self.backend.target(cluster, request.image)
-        intent = replace(upgrade_intent(cluster, request), snapshot_first=request.policy.downtime)  # its first action
-        report, rule_input = await check_rules(self.backend, self.clock, cluster, image, intent)
-        plan = required_plan(cluster, image, report, TaskKind.UPGRADING)
-        if any(node.spare for node in plan.nodes):
-            raise UsageError(
-                "a runbook cannot use spare nodes, because only Shardlift can add them",
-                field="strategy",
-                value=str(plan.strategy),
-                remedy="choose the strategy in_place or drain",
-            )
-        return await in_thread_if_large(rule_input.seen, runbook, rule_input, plan)
+    async def check(self, request: UpgradeRequest, project_id: str | None = None) -> CheckReport:
+        """Check an upgrade that must be a single task (see `Upgrades.check`)."""
+        return (await self.upgrades.check(request, project_id, kind=UpgradeKind.TASK)).hops[0].check
 
     @needs(Right.RUN_TASKS)
     async def upgrade(
         self, request: UpgradeRequest, project_id: str | None = None, *, patience: Patience | None = None
     ) -> Task:
-        """Check the upgrade, then store it as a RUNNING task. Of two requests at once, one gets BusyError.
-
-        Without `patience`, it returns only once all hosts are prepared.
-        """
-        cluster = await self.cluster(request.cluster_id, project_id)
-        note("upgrade", project_id=cluster.project_id, cluster_id=cluster.id)
-        permit_policy(request.policy)
-        require_fitting(request.policy, request.strategy, request.batch_size)
-        cluster = await self.adoption.refreshed(cluster)
-        image = self.backend.target(cluster, request.image)
-        if request.upgrade_type is not None:
-            require_type(cluster, image, request.upgrade_type, self.backend.images())
-        hosts = self.backend.hosts(cluster)
-        require_hands(cluster, hosts, request.policy, request.strategy or cluster.strategy)
-        await self.upgrade_paths.require_none(cluster)
-        task = await self.admission.admit(cluster, image, upgrade_intent(cluster, request), patience=patience)
-        note("upgrade", task_id=task.id)
-        return task
+        """Start an upgrade that must be a single task (see `Upgrades.start`)."""
+        started = await self.upgrades.start(request, project_id, kind=UpgradeKind.TASK, patience=patience)
+        assert started.task is not None, "only a group has none"
+        return started.task
 
     @needs(Right.RUN_TASKS)
     async def move(self, request: Move, project_id: str | None = None, *, patience: Patience | None = None) -> Task:
@@ -532,17 +477,4 @@ def _may_delete(cluster: Cluster) -> None:
             remedy=advise(
                 "run `shardlift cluster forget {}` to remove it from Shardlift without changing it", cluster.name
             ),
-        )
-
-
-def _require_ssh(cluster: Cluster, hosts: Hosts) -> None:
-    """Raise UsageError unless Shardlift logs in on the hosts of the cluster."""
-    if not hosts.inspects:
-        raise UsageError(
-            f"Shardlift has no access to the hosts of {cluster.name}",
-            field="cluster",
-            value=cluster.name,
-            remedy=advise("run `shardlift cluster adopt {} URL --ssh USER@`", cluster.name)
-            if not isinstance(hosts, Provisioner)
-            else advise("run `shardlift cluster show {}` to see the nodes that Shardlift created", cluster.name),
         )

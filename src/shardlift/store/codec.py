@@ -144,7 +144,9 @@ def policy_from(data: Mapping[str, Any]) -> Policy:
 
 
 def request_to_json(request: UpgradeRequest) -> dict[str, object]:
-    document: dict[str, object] = _adapter(UpgradeRequest).dump_python(request, mode="json", exclude={"policy"})
+    """Omit the path options, which a job stores in its columns `images`, `snapshot` and `reindex`."""
+    omitted = {"policy", "via", "snapshot", "reindex"}
+    document: dict[str, object] = _adapter(UpgradeRequest).dump_python(request, mode="json", exclude=omitted)
     return document | {"policy": policy_to_json(request.policy)}
 
 

@@ -108,6 +108,11 @@ class Database(ABC):
         del name
         yield
 
+    async def is_taken(self, name: str) -> bool:
+        """Return whether another process is in the `only_one` block of this name. SQLite cannot tell."""
+        del name
+        return False
+
     async def close(self) -> None:
         await self._engine.dispose()
 

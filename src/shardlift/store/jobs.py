@@ -193,6 +193,7 @@ async def _insert(connection: AsyncConnection, new: Job) -> None:
         raise busy(new.cluster_id)
     rebuilds = [asdict(one) for one in new.rebuilds]
     values = to_row(job, new, request=request_to_json(new.request), rebuilds=rebuilds)
+    values |= {"snapshot": new.request.snapshot, "reindex": new.request.reindex}
     values |= {"comparison": new.comparison and to_json(new.comparison), "waiting_for": wait_to_text(new.waits)}
     await connection.execute(insert(job).values(values | {"look_at": new.waits and new.waits.until}))
 
@@ -201,4 +202,5 @@ def _job_from(row: Row[Any]) -> Job:
     hop = None if row.hop_status is None else LastHop(TaskStatus(row.hop_status), row.hop_aborting, row.fail_message)
     waits = wait_from(row.waiting_for, row.look_at)
     comparison = row.comparison and from_json(Comparison, row.comparison)
-    return from_row(Job, row, request=request_from(row.request), last_hop=hop, waits=waits, comparison=comparison)
+    request = request_from({**row.request, "snapshot": row.snapshot, "reindex": row.reindex})
+    return from_row(Job, row, request=request, last_hop=hop, waits=waits, comparison=comparison)

@@ -24,7 +24,7 @@ import structlog
 from sqlalchemy import select, update
 
 from shardlift.errors import BusyError, FencedError, ShardliftError
-from shardlift.store.database import STALL_S, Database, StalledError
+from shardlift.store.database import STALL_S, Database, StalledError, fetch_value
 from shardlift.store.giving_way import give_way
 from shardlift.store.tables import cluster
 from shardlift.store.turns import LEASE_COLUMNS, WITH_WORK, due_values, turn_time
@@ -425,6 +425,14 @@ class Leases:
                 .values(lease_until=0, lease_owner=None)
             )
         lease.taken = not released.rowcount
+
+    async def find_owner(self, cluster_id: str) -> str | None:
+        """Return who holds the lease, or None if it has expired by the wall clock. Only for display."""
+        is_valid = cluster.c.lease_until > self._clock.now().timestamp()
+        owner: str | None = await fetch_value(
+            self._database, select(cluster.c.lease_owner).where(cluster.c.id == cluster_id, is_valid)
+        )
+        return owner
 
     async def reap(self, prefix: str) -> None:
         """Release the leases of all owners whose name starts with `prefix`. The caller knows that they are dead.

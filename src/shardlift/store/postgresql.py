@@ -229,6 +229,11 @@ class PostgresqlDatabase(Database):
                 async with _until_lost(connection):
                     yield
 
+    async def is_taken(self, name: str) -> bool:
+        with _StoreErrors():
+            async with await open_connection(self._url, autocommit=True) as connection:
+                return not await _taken(connection, name)  # the lock ends with the connection
+
     async def close(self) -> None:
         if self._listening is not None:
             self._listening.cancel()

@@ -12,11 +12,15 @@ from shardlift.summary.of_cluster import describe_lost_shards, too_old
 from shardlift.summary.of_task import back_soon, closed_gates, ends_in_s
 from shardlift.summary.phase import Phase
 from shardlift.summary.standing import Standing, Trouble
+from shardlift.summary.unattended import describe_unattended
 from shardlift.summary.wording import NOUNS, about, at_time, count, message, named, some_are, text, when
 
 
 def brief(one: Standing, *, may_act: bool) -> tuple[str, str]:
     """Return the line in two parts. The first says what needs a person, and is empty if nothing does."""
+    if one.is_interrupted:
+        noun, down = describe_unattended(one)
+        return f"No process is running its {noun}", down and text("and {}", down)
     return _trouble(one) if one.trouble is not None and one.phase is not Phase.FAILED else _work(one, may_act)
 
 

@@ -43,6 +43,7 @@ class Action:
     """Something that an operator can request from Shardlift. `main`: it is the next step.
 
     `command`: does it in a terminal; empty if only the page can. `image`, `node`: what it is about, if anything.
+    `confirmation`: why an interactive view must ask again before it acts; empty if it need not.
     """
 
     kind: ActionKind
@@ -53,6 +54,7 @@ class Action:
     task_id: str = ""
     image: str = ""
     node: str = ""
+    confirmation: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -42,11 +42,12 @@ def live(standing: Standing) -> Live:
 def _health(standing: Standing) -> str:
     health = standing.seen.health
     if standing.in_downtime:
-        return "a node is running without its data" if standing.serves_without_data else "down as planned"
+        down = "down" if standing.unattended else "down as planned"
+        return "a node is running without its data" if standing.serves_without_data else down
     if health is None:
         return "" if standing.seen.since is None else "not responding"
-    if standing.down:
-        return f"{health.status}, but {some(standing.down)} {'is' if len(standing.down) == 1 else 'are'} down"
+    if missing := (*standing.stranded, *standing.down):
+        return f"{health.status}; {some(missing)} {'is' if len(missing) == 1 else 'are'} down"
     there = {node.name for node in standing.seen.nodes}
     if health.status is Health.YELLOW and health.unassigned and (away := sorted(standing.away - there)):
         return f"yellow as expected: {count(health.unassigned, 'replica')} waiting for {some(away)}"

@@ -12,8 +12,10 @@ from shardlift.summary.standing import Standing
 
 def headline(standings: Sequence[Standing], *, may_act: bool) -> str:
     """Return how many need a person, or else how many are in work."""
-    states, total, you = Counter(one.state for one in standings), len(standings), "you" if may_act else "an operator"
+    states = Counter(one.state for one in standings if not one.is_interrupted)
+    total, you = len(standings), "you" if may_act else "an operator"
     urgent = (
+        (total - states.total(), "has a task that no process is running", "have tasks that no process is running"),
         (states[State.TROUBLE], "has a problem", "have problems"),
         (states[State.NEEDS_OPERATOR], f"is waiting for {you}", f"are waiting for {you}"),
     )

@@ -123,6 +123,13 @@ def existing_verdict(report: ExistingReport, *, named: bool = True) -> Summary:
     return found
 
 
+def path_verdict(report: ExistingReport) -> Summary:
+    """Return the verdict on the upgrade path of a cluster that Shardlift has only read by its URL."""
+    assert report.path is not None, "the caller has checked that"
+    checks = [hop.check for hop in report.path.hops]
+    return upgrade_verdict(report.cluster, report.image, checks, report.seen.at, costs(report.cluster, checks, None))
+
+
 def verdict(
     cluster: Cluster, wish: str, findings: Iterable[Finding], facts: Sequence[Fact], image: str = ""
 ) -> Summary:

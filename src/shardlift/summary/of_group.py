@@ -28,6 +28,7 @@ class Line:
     state: State
     words: str
     strong: str = ""
+    is_interrupted: bool = False
 
     @property
     def text(self) -> str:
@@ -130,7 +131,7 @@ def _line(one: Member, standing: Standing | None, goal: str, *, may_act: bool) -
     if standing is None or standing.is_idle:
         return Line(cluster, State.UNKNOWN, "Upgrade aborted" if path.begun else "Unchanged")
     strong, words = brief(standing, may_act=may_act)
-    return Line(cluster, standing.state, words, strong)
+    return Line(cluster, standing.state, words, strong, standing.is_interrupted)
 
 
 def _summary(lines: Sequence[Line], goal: str, you: str) -> Summary:
@@ -144,6 +145,8 @@ def _summary(lines: Sequence[Line], goal: str, you: str) -> Summary:
         return Summary(State.UNKNOWN, f"The group was aborted: {so_far}")
     first, others = left[0], count(len(left) - 1, "cluster is waiting", "clusters are waiting")
     detail = joined((f"{others} for it to succeed." * (len(left) > 1), f"{so_far}." * (done > 0)))
+    if first.is_interrupted:
+        return Summary(first.state, text("No process is running the upgrade of {}", first.cluster.name), detail)
     if first.state in {State.TROUBLE, State.NEEDS_OPERATOR}:
         return Summary(
             first.state, text("{} is waiting for {} during its upgrade to {}", first.cluster.name, you, goal), detail

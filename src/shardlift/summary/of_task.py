@@ -14,7 +14,7 @@ from shardlift.model.time_series import Served
 from shardlift.planning.estimates.bytes_moved import bytes_left, bytes_moved, bytes_per_s, evacuations
 from shardlift.planning.gates import GATES
 from shardlift.summary.data import Action, ActionKind, AuditRecord, Fact, State, Step, Summary
-from shardlift.summary.facts import must_act, releases, users, version
+from shardlift.summary.facts import last_snapshot, must_act, releases, users, version
 from shardlift.summary.failure import around_cause, cause_of, log_of, what_failed, whole_cause
 from shardlift.summary.kept_files import why_returned
 from shardlift.summary.modes import RollingWording, choose_wording
@@ -23,6 +23,7 @@ from shardlift.summary.of_undone import undone_summary
 from shardlift.summary.pace import usual_s
 from shardlift.summary.phase import Absence, Phase, away_nodes
 from shardlift.summary.standing import Standing
+from shardlift.summary.way_back import describe_point_of_no_return, describe_snapshot_gap
 from shardlift.summary.wording import (
     NOUNS,
     about,
@@ -285,7 +286,11 @@ class _Teller:
         one, since = named(node), self.task.steps_of(node)[SubStep.CLUSTER_REJOIN].begin or standing.now
         evidence = {} if self.task.waits is None else self.task.waits.evidence
         empty = evidence.get("copies_held") == 0
-        risk = "It holds no data yet, so no data is at risk." if empty else "It receives no shards until then."
+        risk = (
+            "It holds no data yet, so no data is at risk until you approve it."
+            if empty
+            else "It receives no shards until then."
+        )
         detail = text("{} It has been waiting since {}.", risk, when(since, standing.now))
         then = count(self._left - 1, "more node")
         approve = self._action(ActionKind.APPROVE, text("Approve {}", named(node)), main=True)
@@ -297,11 +302,17 @@ class _Teller:
         can_reject = self.task.waits is not None and WaitAction.REJECT in self.task.waits.actions and empty
         why = "Approve or reject the canary" if can_reject else "Approve the canary"
         why += " soon, because replicas are missing" * bool(missing)
-        actions = [approve]
+        is_final = self.task.kind is TaskKind.UPGRADING
+        gap = describe_snapshot_gap(standing.snapshots) if is_final else ""
+        actions = [replace(approve, confirmation=gap and f"{gap}, and approval cannot be undone")]
         if can_reject:
             actions.append(self._action(ActionKind.REJECT, text("Reject {}", one)))
             detail = text("{} Rejecting it reverts it to its old version, and ends the upgrade.", detail)
-        return self._summary(said, detail, third, *actions, act="Yes", why=why)
+        if not is_final:
+            return self._summary(said, detail, third, *actions, act="Yes", why=why)
+        detail = joined((detail, describe_point_of_no_return(standing.snapshots, standing.now)))
+        summary = self._summary(said, detail, third, *actions, act="Yes", why=why)
+        return replace(summary, facts=(*summary.facts, last_snapshot(standing.snapshots, standing.now)))
 
     def by_hand(self) -> Summary:
         waits = self.task.waits
@@ -392,7 +403,8 @@ class _Teller:
             remedy = remedy.partition(" then retry")[0].rstrip(",;")
         error = "" if cause_of(row) == whole_cause(row) else error  # the sentence has a short cause already
         advice = message(" ".join(map(sentence, filter(None, (error, remedy)))))
-        return tuple(todo) or (Step("Fix the cause", advice, commands=read_remedy(row.evidence).commands),)
+        title = "Review the failure" if "fix the cause" in advice.lower() else "Fix the cause"
+        return tuple(todo) or (Step(title, advice, commands=read_remedy(row.evidence).commands),)
 
     # it has ended
 

@@ -28,10 +28,11 @@ from shardlift.model.policy import next_opening, open_at
 from shardlift.model.task import WITHOUT_DATA
 from shardlift.model.time_series import TimeSeries
 from shardlift.planning.estimates.eta import Eta, eta
+from shardlift.planning.snapshots import LastSnapshots
 from shardlift.releases.packages import config_of, unit_of
 from shardlift.summary.data import State
 from shardlift.summary.failure import first_failure
-from shardlift.summary.phase import Phase, away_nodes, phase_of
+from shardlift.summary.phase import Absence, Phase, away_nodes, phase_of
 from shardlift.watching.monitor import Reading
 
 _ELECTION = timedelta(seconds=30)  # while a node is away, a cluster may be without a master for a moment
@@ -66,6 +67,7 @@ class Standing:
     `units`: the unit of each node, if Shardlift has found them on the hosts. `reference`: the short name of `target`,
     if a command would find the same image by it; only for a task that was ended early. `undone_by`: the newest rollback
     or rejection of the task. `undone`: the upgrade that the task undoes. Lists of clusters have neither.
+    `unattended`: no process is running its unfinished work. `snapshots`: only read while a canary is waiting.
     """
 
     cluster: Cluster
@@ -81,6 +83,8 @@ class Standing:
     reference: str = ""
     undone_by: Task | None = None
     undone: Task | None = None
+    unattended: bool = False
+    snapshots: LastSnapshots | None = None
 
     @cached_property
     def phase(self) -> Phase:
@@ -122,8 +126,10 @@ class Standing:
 
     @cached_property
     def state(self) -> State:
-        if self.trouble is not None:
+        if self.trouble is not None or self.stranded:
             return State.TROUBLE
+        if self.is_interrupted:
+            return State.NEEDS_OPERATOR
         if self.phase in _STATES:
             return _STATES[self.phase]
         if self.seen.health is None:
@@ -138,6 +144,32 @@ class Standing:
     @property
     def is_idle(self) -> bool:
         return self.phase in {Phase.NONE, Phase.DONE, Phase.STOPPED}
+
+    @property
+    def needs_runner(self) -> bool:
+        """Return whether it has work that only a running process can advance. A queued cluster waits for another."""
+        if self.phase in {Phase.PATH_WAITS, Phase.PATH_BLOCKED}:
+            waits = self.path.waits if self.path else None
+            return waits is None or waits.kind is not WaitKind.QUEUE
+        return self.task is not None and self.task.status is TaskStatus.RUNNING
+
+    @property
+    def is_interrupted(self) -> bool:
+        """Return whether the missing process is the main problem. It is not while only a decision is missing."""
+        decides = self.phase in {Phase.APPROVAL, Phase.PAUSED, Phase.PATH_BLOCKED}
+        return self.unattended and (not decides or bool(self.stranded))
+
+    @cached_property
+    def stranded(self) -> tuple[str, ...]:
+        """Return the nodes that the task has stopped, if no process is there to start them."""
+        task = self.task
+        if not self.unattended or task is None:
+            return ()
+        away = [name for name in task.total if name in self.away]
+        if self.seen.health is None:  # only the journal can tell
+            return tuple(name for name in away if away_nodes(task).get(name) not in {Absence.DUE, Absence.JOINING})
+        members = {node.name for node in self.seen.nodes}
+        return tuple(name for name in away if name not in members)
 
     @cached_property
     def in_downtime(self) -> bool:

@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 
-from shardlift.errors import RefusedError, ShardliftError
+from shardlift.errors import ShardliftError
 from shardlift.model import (
     Cluster,
     ClusterSettings,
@@ -20,7 +20,6 @@ from shardlift.model import (
     UpgradePathStatus,
 )
 from shardlift.model.downtime import back_at, in_downtime
-from shardlift.model.requests import UpgradeRequest
 from shardlift.planning.paths.upgrade_path import find_upgrade_path
 from shardlift.planning.snapshots import LastSnapshots, last_snapshots
 from shardlift.service.service import Service
@@ -28,9 +27,10 @@ from shardlift.service.tasks.upgrade_types import targets
 from shardlift.store.time_series import series_of
 from shardlift.summary.phase import Phase
 from shardlift.summary.standing import Standing, last_turn
-from shardlift.watching.monitor import FRESH_S, OLD_S, Reading
+from shardlift.watching.monitor import FRESH_S, OLD_S, PATIENCE_S, Reading
 
 _WAYS_BACK_MAX = 20
+_SNAPSHOTS_PATIENCE_S = 8.0  # a command without a server has no earlier result to fall back on
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,7 +59,17 @@ async def of_clusters(service: Service, clusters: Sequence[Cluster], fresh_s: fl
     await asyncio.gather(*(_ask(service, one, tasks.get(one.id), fresh_s) for one in clusters))
     # Only now: while the process is busy with many clusters, the answers of the first ones can be late.
     found = [_standing(service, releases, one, tasks.get(one.id), tasks.get(one.id)) for one in clusters]
-    return [replace(one, path=paths[one.cluster.id]) if one.cluster.id in paths else one for one in found]
+    found = [replace(one, path=paths[one.cluster.id]) if one.cluster.id in paths else one for one in found]
+    return [await _with_attendance(service, one) for one in found]
+
+
+async def _with_attendance(service: Service, standing: Standing) -> Standing:
+    if not standing.needs_runner or await service.attendance.is_attended(standing.cluster):
+        return standing
+    if standing.in_downtime:  # the journal is out of date if the nodes have started since the process ended
+        seen = await service.monitor.read(standing.cluster, fresh_s=0)
+        standing = standing if seen.health is None else replace(standing, seen=seen)
+    return replace(standing, unattended=True)
 
 
 async def of_cluster(
@@ -76,7 +86,9 @@ async def of_cluster(
     task = task if superseded else newest
     await _ask(service, cluster, newest, fresh_s)
     found = replace(_standing(service, _Releases(service), cluster, newest, task), path=path, superseded=superseded)
-    found = await with_way_back(service, found)
+    found = await _with_attendance(service, await with_way_back(service, found))
+    if found.phase is Phase.APPROVAL and (surveyed := await survey(service, found, _SNAPSHOTS_PATIENCE_S)):
+        found = replace(found, snapshots=surveyed.saved)
     if found.phase is Phase.STOPPED and (target := found.target) is not None:
         same = image_of(service, cluster, target.reference) == target
         found = replace(found, reference=target.reference if same else "")
@@ -166,7 +178,7 @@ async def elected(service: Service, standing: Standing) -> str | None:
     return await service.monitor.kept(("elected", standing.cluster.id), ask, 1)
 
 
-async def survey(service: Service, standing: Standing) -> Survey | None:
+async def survey(service: Service, standing: Standing, patience_s: float = PATIENCE_S) -> Survey | None:
     """Return what takes longer to read. None while the cluster does not answer."""
 
     async def ask(_last: Survey | None) -> Survey:
@@ -178,7 +190,7 @@ async def survey(service: Service, standing: Standing) -> Survey | None:
     if standing.seen.health is None:
         return None
     members = frozenset(node.ephemeral_id for node in standing.seen.nodes)
-    return await service.monitor.kept(("survey", standing.cluster.id, hash(members)), ask, OLD_S / 2)
+    return await service.monitor.kept(("survey", standing.cluster.id, hash(members)), ask, OLD_S / 2, patience_s)
 
 
 def releases_for(service: Service, cluster: Cluster) -> list[tuple[Image, int]]:
@@ -191,11 +203,3 @@ def releases_for(service: Service, cluster: Cluster) -> list[tuple[Image, int]]:
         if image.id in near or hops > 1:
             found.setdefault(image.reference, (image, hops))
     return sorted(found.values(), key=lambda one: (one[0].engine is cluster.engine, one[0].version), reverse=True)
-
-
-def hops_to(service: Service, cluster: Cluster, image: str) -> int:
-    """Return how many upgrades lead to the image. 1 also if none does: its check says why. Raises NotFoundError."""
-    try:
-        return len(service.upgrade_paths.way(cluster, UpgradeRequest(cluster.id, image)))
-    except RefusedError:
-        return 1

@@ -45,7 +45,7 @@ def facts(standing: Standing, records: Sequence[AuditRecord], *, of_task: bool) 
         copies = [f"{number:,} {what}" for number, what in numbers if number]
         used = sum(node.disk_used_bytes or 0 for node in seen.nodes if node.holds_data)
         parts = (count(len(seen.nodes), "node"), count(health.active_shards, "shard copy", "shard copies"), *copies)
-        expected = health.status is Health.YELLOW and standing.away and not standing.down
+        expected = health.status is Health.YELLOW and standing.away and not (standing.down or standing.unattended)
         yield Fact(
             "health",
             f"{health.status}{' as expected' if expected else ''}",
@@ -58,7 +58,10 @@ def facts(standing: Standing, records: Sequence[AuditRecord], *, of_task: bool) 
     elif standing.serves_without_data:
         yield from (Fact("health", "a node is running without its data"), Fact("clients", users(standing).why))
     elif standing.in_downtime:
-        yield from (Fact("health", "down as planned"), Fact("clients", "get no response until the cluster is back"))
+        yield from (
+            Fact("health", "down" if standing.unattended else "down as planned"),
+            Fact("clients", "get no response until the cluster is back"),
+        )
     if task is not None and (of_task or not standing.is_idle) and standing.phase not in _NO_TASK:
         first = next((one for one in reversed(records) if one.accepted), None)
         by = f" by {first.who}" if first is not None and first.begins else ""
@@ -84,7 +87,7 @@ def node_lines(standing: Standing, elected: str | None) -> list[NodeLine]:
     for name in known | members:
         member, node = members.get(name), known.get(name)
         state, now = work.get(name, (None, ""))
-        if name in standing.down:
+        if name in standing.down or name in standing.stranded:
             state, now = State.TROUBLE, joined(("down", now if state is State.TROUBLE else ""), ", ")
         elif name in standing.seen.flooded:
             state, now = State.TROUBLE, joined(("above the flood stage", now), ", ")
@@ -122,6 +125,8 @@ def _work(standing: Standing, task: Task) -> dict[str, tuple[State | None, str]]
             found[name] = None, "not finished"
         elif name in canaries and standing.phase in {Phase.APPROVAL, Phase.PAUSED}:
             found[name] = State.NEEDS_OPERATOR, "canary, gets no shards"
+        elif standing.is_interrupted:
+            found[name] = State.NEEDS_OPERATOR, f"interrupted at {row.name.lower()}"
         elif standing.phase is Phase.BY_HAND:
             found[name] = State.NEEDS_OPERATOR, "waiting for work on its host"
         else:

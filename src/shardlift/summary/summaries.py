@@ -21,6 +21,7 @@ from shardlift.summary.of_task import task_summary
 from shardlift.summary.phase import Phase
 from shardlift.summary.standing import Standing
 from shardlift.summary.standings import image_of, with_way_back
+from shardlift.summary.unattended import describe_unattended, summarize_unattended
 from shardlift.summary.wording import joined
 from shardlift.watching.monitor import OLD_S, Reading
 from shardlift.work.checking.earlier_tasks import usual_node_s
@@ -47,6 +48,11 @@ async def of_work(
 ) -> Summary:
     """Return the summary of a task or a path. The cluster's trouble comes first, unless the task explains it."""
     summary = await _of_work(service, standing, records, may_act=may_act, may_rebuild=may_rebuild)
+    if standing.is_interrupted:
+        summary = summarize_unattended(standing, summary.actions)
+    elif standing.unattended:
+        noun, _ = describe_unattended(standing)
+        summary = replace(summary, detail=joined((f"No process is running this {noun}.", summary.detail)))
     return replace(summary, way_back=ways(standing, await _find_kept_upgrade(service, standing)))
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from datetime import datetime
 
 from shardlift.model import Cluster
@@ -69,3 +69,37 @@ def _describe_missing(saved: LastSnapshots, missing: Sequence[str]) -> tuple[str
         return "No snapshot", "The upgrade cannot be undone"
     verb = "is" if len(missing) == 1 else "are"
     return "Incomplete", f"{len(missing):,} of {saved.indices:,} indices {verb} not in any snapshot: {some(missing)}"
+
+
+def describe_snapshot_gap(saved: LastSnapshots | None) -> str:
+    """Return why the cluster could not be restored from its snapshots. Empty if it could."""
+    if saved is None or saved.missing is None:
+        return "Shardlift could not list the snapshots"
+    if not saved.missing:
+        return ""
+    if len(saved.missing) == saved.indices and not saved.failed:
+        return "There is no usable snapshot"
+    return _describe_missing(saved, saved.missing)[1]
+
+
+def describe_point_of_no_return(saved: LastSnapshots | None, now: datetime) -> str:
+    """Return what approving a canary means, with the age of the snapshot that would be left to restore."""
+    final = "Approval cannot be undone: afterwards, only a snapshot restores the old version."
+    if gap := describe_snapshot_gap(saved):
+        return text("{} {}.", final, gap)
+    assert saved is not None, "that is a gap"
+    if saved.oldest_at is None:
+        return text("{} {}.", final, "Every index is in a snapshot" if saved.indices else "There are no indices")
+    age = roughly((now - saved.oldest_at).total_seconds())
+    return text("{} The last usable snapshot is {} old{}.", final, age, note_unverified(saved))
+
+
+def warn_of_missing_snapshots(checks: Mapping[str, CheckReport], *, snapshot: bool) -> list[str]:
+    """Return a warning for each cluster, by name, that starts an upgrade without rollback data or a snapshot."""
+    warnings = []
+    for name, check in checks.items():
+        gap = "" if snapshot or check.way_back is WayBack.ROLLBACK else describe_snapshot_gap(check.snapshots)
+        if gap:
+            when = " after you approve the canary" if check.way_back is WayBack.REJECT else ""
+            warnings.append(f"{name}: {gap}, so this upgrade cannot be undone{when}. --snapshot takes one first.")
+    return warnings

@@ -25,7 +25,7 @@ from shardlift.system.deadlines import active_timeout
 T = TypeVar("T")
 
 FRESH_S, OLD_S = 10.0, 60.0
-_PATIENCE_S = 2.0  # a page does not wait longer for a cluster
+PATIENCE_S = 2.0  # a page does not wait longer for a cluster
 _ANSWER_S = 25.0  # a cluster that takes longer counts as silent
 _REST = 9  # for each second of reading, this many pass before the next one
 _AT_ONCE = 100
@@ -80,7 +80,7 @@ class Monitor:
         self._forgot_s = clock.elapsed_s()
         self._turns = asyncio.Semaphore(_AT_ONCE)
 
-    async def read(self, cluster: Cluster, *, fresh_s: float = FRESH_S, patience_s: float = _PATIENCE_S) -> Reading:
+    async def read(self, cluster: Cluster, *, fresh_s: float = FRESH_S, patience_s: float = PATIENCE_S) -> Reading:
         """Return a reading that is about `fresh_s` old. An answer that is a minute old does not count any more."""
         found = await self.kept(cluster.id, lambda last: self._read_cluster(cluster, last), fresh_s, patience_s)
         return found or Reading(self._clock.now())
@@ -97,7 +97,7 @@ class Monitor:
         return sum(loads, Served()) if loads else None
 
     async def kept(
-        self, key: object, ask: Callable[[T | None], Awaitable[T]], fresh_s: float, patience_s: float = _PATIENCE_S
+        self, key: object, ask: Callable[[T | None], Awaitable[T]], fresh_s: float, patience_s: float = PATIENCE_S
     ) -> T | None:
         """Return the answer of `ask`, which gets its own last one. None while there is no current answer.
 

@@ -86,10 +86,12 @@ class Admission:
         keep: Keep | None = None,
         lease: Lease | None = None,
         patience: Patience | None = None,
+        on_check: Callable[[CheckReport], None] = lambda _report: None,
     ) -> Task:
         """Store a RUNNING task, and return it. Raises RefusedError if a rule forbids it, and BusyError.
 
-        `keep`: stores the task together with its job. `lease`: the caller holds it already.
+        `keep`: stores the task together with its job. `lease`: the caller holds it already. `on_check` gets the
+        complete check on which the task is based.
         """
         require_free(cluster)
         intent = replace(intent, rehearse=intent.installs and intent.rehearse is not False)
@@ -103,7 +105,11 @@ class Admission:
 
             async def attempt() -> Task:
                 async with self._alone_on_hosts(cluster, lease) as held:
-                    task = await self._prepared(cluster, image, intent, draft=draft, lease=held, patience=patience)
+                    task, check = await self._prepared(
+                        cluster, image, intent, draft=draft, lease=held, patience=patience
+                    )
+                    if check is not None:
+                        on_check(check)
                     if held is not None:
                         held.check()
                         held.over |= lease is None  # a request that began again now would meet its own task
@@ -151,18 +157,19 @@ class Admission:
         draft: Task | None,
         lease: Lease | None,
         patience: Patience | None,
-    ) -> Task:
-        """Return the task after steps 2 and 3, or the `draft` of step 1 once the patience has ended."""
+    ) -> tuple[Task, CheckReport | None]:
+        """Return the task and its check after steps 2 and 3, or the `draft` of step 1 once the patience has ended."""
+        check = None
         limit = asyncio.timeout_at(patience.until if patience and draft and not draft.plan.downtime else None)
         new_hosts = {node.name: node.host for node in (draft.plan.nodes if draft else ()) if node.host}
         try:
             try:
                 async with limit:
                     reports = await prepare_hosts(self.backend.hosts(cluster), cluster, image, intent)
-                    checked = await check_rules(
+                    check, rule_input = await check_rules(
                         self.backend, self.clock, cluster, image, intent, reports=reports, new_hosts=new_hosts
                     )
-                    task = self._task(cluster, intent, *checked)
+                    task = self._task(cluster, intent, check, rule_input)
             except TimeoutError:
                 if draft is None or not limit.expired():
                     raise
@@ -173,7 +180,7 @@ class Admission:
         except (ShardliftError, asyncio.CancelledError):
             await self._tidy_hosts(cluster, lease)
             raise
-        return task
+        return task, check
 
     def _alone_on_hosts(self, cluster: Cluster, lease: Lease | None) -> AbstractAsyncContextManager[Lease | None]:
         """Let no other request prepare hosts over SSH at the same time: it would remove what this one has brought."""

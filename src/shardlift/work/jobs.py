@@ -24,11 +24,12 @@ from shardlift.work.comparison.private import Private
 from shardlift.work.comparison.stage import compare, remove_sandbox
 from shardlift.work.job_context import AGAIN_S, JobContext
 from shardlift.work.old_indices import give_up_rebuilds, old_indices, rebuild_indices
+from shardlift.work.path_snapshots import finish_hop_snapshot, snapshot_first
 from shardlift.work.snapshots import Snapshots
-from shardlift.work.stages import its_turn, last_hop, next_hop, snapshot_first
+from shardlift.work.stages import its_turn, last_hop, next_hop
 
 STAGES: Mapping[JobKind, tuple[Callable[[JobContext, Job], Awaitable[Wait | None]], ...]] = {
-    JobKind.UPGRADE: (its_turn, last_hop, snapshot_first, old_indices, next_hop),
+    JobKind.UPGRADE: (its_turn, last_hop, snapshot_first, old_indices, finish_hop_snapshot, next_hop),
     JobKind.REINDEX: (rebuild_indices,),
     JobKind.COMPARE: (compare,),
 }

@@ -75,7 +75,7 @@ async def old_indices(ctx: JobContext, job: Job) -> Wait | None:
 
     Checks first: whether it had begun. Then it asks no rule, because a half-built index makes others block.
     """
-    if not job.reindex or (image := ctx.next_image(job)) is None:
+    if not job.request.reindex or (image := ctx.next_image(job)) is None:
         return None
     rebuilds = job.rebuilds or await _only_obstacles(ctx, job, image)
     if not rebuilds:
@@ -115,7 +115,8 @@ async def give_up_rebuilds(ctx: JobContext, job: Job) -> None:
 
 async def _only_obstacles(ctx: JobContext, job: Job, image: Image) -> tuple[Rebuild, ...]:
     """Return the indices to rebuild if only they block the hop. Otherwise none, and the next stage says why."""
-    backend, intent = ctx.admission.backend, upgrade_intent(ctx.cluster, job.request)
+    backend = ctx.admission.backend
+    intent = upgrade_intent(ctx.cluster, job.request, snapshot_first=job.request.snapshot)  # one can follow
     try:
         report, _ = await check_before_hosts(backend, ctx.admission.clock, ctx.cluster, image, intent)
         if {one.rule for one in report.blocking} == {"index_compatible"}:

@@ -1,4 +1,4 @@
-"""The stages of an upgrade path, in their order. `old_indices.py` has the one between the last two."""
+"""The stages of an upgrade path that start its hops. `path_snapshots.py` and `old_indices.py` have the others."""
 
 from __future__ import annotations
 
@@ -12,17 +12,17 @@ from shardlift.errors import BusyError, DriverError, FencedError, RefusedError, 
 from shardlift.execution.context import AbortedError
 from shardlift.execution.preparation import preparing
 from shardlift.execution.supervision import supervised
-from shardlift.model import Cluster, Finding, Image, Severity, SnapshotState, TaskStatus, Wait, WaitKind, next_opening
+from shardlift.model import Cluster, Finding, Image, Severity, TaskStatus, Wait, WaitKind
 from shardlift.model.finding import FindingTag
 from shardlift.model.job import Job, JobStatus
 from shardlift.model.requests import upgrade_intent
-from shardlift.model.snapshot import VerificationStatus
 from shardlift.planning.rules.lists import HOST_RULES
 from shardlift.store.database import StoreError
 from shardlift.text.remedy import Remedy, advise
 from shardlift.work.job_context import AFTER_FAILURE_S, AGAIN_S, JobContext, with_remedy
+from shardlift.work.path_snapshots import start_missing_snapshot
 
-_SNAPSHOT_POLL_S, _REST_POLL_S = 2.0, 10.0
+_REST_POLL_S = 10.0
 _AFTER_HOST_ERROR_S = 300.0
 
 _log = structlog.get_logger(__name__)
@@ -62,57 +62,6 @@ async def last_hop(ctx: JobContext, job: Job) -> Wait | None:
     return None if hop.status is TaskStatus.SUCCESS else Wait(WaitKind.OTHER, "its last hop", until=ctx.in_s(AGAIN_S))
 
 
-async def snapshot_first(ctx: JobContext, job: Job) -> Wait | None:
-    """Take a snapshot before the first hop, and wait until it is complete.
-
-    Checks first: whether the cluster has it. Its name follows from the job, so a crash leaves only one.
-    """
-    if job.task_ids or not job.snapshot or (image := ctx.next_image(job)) is None:
-        return None
-    now = ctx.in_s(0)
-    if (opens := next_opening(job.request.policy.windows, now)) > now:  # a snapshot of today would be old then
-        reason = f"its maintenance window, which opens at {opens:%Y-%m-%d %H:%M} UTC; the snapshot is taken then"
-        return Wait(WaitKind.OTHER, reason, {"window_opens": opens.isoformat()}, until=opens)
-    return await _snapshot(ctx, f"before-{job.id[:8]}", image)
-
-
-async def _snapshot(ctx: JobContext, name: str, image: Image) -> Wait | None:
-    soon, description = ctx.in_s(_SNAPSHOT_POLL_S), f"Before the upgrade to {image.reference}"
-    try:
-        found = await ctx.snapshots.find(ctx.cluster, name)
-        found = found or await ctx.snapshots.create_under(ctx.journal.lease, ctx.cluster, name, description)
-    except (FencedError, StoreError):
-        raise
-    except BusyError as error:
-        return Wait(WaitKind.OTHER, f"its snapshot, which cannot start yet: {error.message}", until=soon)
-    except ShardliftError as error:
-        return ctx.blocked(image, "its snapshot cannot start: " + with_remedy(error), AGAIN_S)
-    if found.seen.state is SnapshotState.RUNNING:
-        return Wait(WaitKind.OTHER, f"its snapshot {name} to finish", until=soon)
-    if found.seen.unsafe:
-        return ctx.blocked(
-            image,
-            advise(
-                "its snapshot {} may reuse files from a rolled-back upgrade; remedy: run "
-                "`shardlift snapshot rotate {}`",
-                name,
-                ctx.cluster.name,
-            ),
-            AGAIN_S,
-        )
-    discounted = found.seen.verification is VerificationStatus.FAILED
-    if found.seen.state is SnapshotState.SUCCESS and not discounted:
-        return None
-    reason = advise(
-        "its snapshot {} is {}; remedy: fix the cause, then run `shardlift snapshot delete {} {}` to take a new one",
-        name,
-        "in a repository that failed verification" if discounted else found.seen.state,
-        ctx.cluster.name,
-        name,
-    )
-    return ctx.blocked(image, reason, AGAIN_S)
-
-
 async def next_hop(ctx: JobContext, job: Job) -> Wait | None:
     """Admit the task of the next hop, with the whole request.
 
@@ -143,7 +92,7 @@ async def next_hop(ctx: JobContext, job: Job) -> Wait | None:
     except (FencedError, StoreError, AbortedError):
         raise
     except ShardliftError as error:
-        return _refused(ctx, job, image, error)
+        return await start_missing_snapshot(ctx, job, image, error) or _refused(ctx, job, image, error)
     _log.info("upgrade path continues", upgrade_path=job.id, hop=len(job.task_ids) + 1, task=task.id)
     return None
 
@@ -151,10 +100,10 @@ async def next_hop(ctx: JobContext, job: Job) -> Wait | None:
 def _refused(ctx: JobContext, job: Job, image: Image, error: ShardliftError) -> Wait:
     findings = error.findings if isinstance(error, RefusedError) else ()
     blocking = [one for one in findings if one.severity is Severity.BLOCK]
-    more = f"; there are {len(blocking) - 1} more findings" if len(blocking) > 1 else ""
-    why = Remedy(f"{blocking[0]}{more}", blocking[0].commands) if blocking else with_remedy(error)
     hop = f"hop {len(job.task_ids) + 1} to {image.reference}"
-    reason = f"{hop} cannot start: " + why
+    reason = f"{hop} cannot start: " + with_remedy(error)
+    if blocking:
+        reason = f"{hop}, which cannot start. " + _describe_findings(blocking)
     if isinstance(error, BusyError):
         return Wait(WaitKind.OTHER, reason, until=ctx.in_s(AGAIN_S))
     evidence: dict[str, object] = {"findings": [one.as_dict() for one in blocking]}
@@ -169,7 +118,14 @@ def _refused(ctx: JobContext, job: Job, image: Image, error: ShardliftError) -> 
     return ctx.blocked(image, reason, again_s, **evidence)
 
 
+def _describe_findings(blocking: Sequence[Finding]) -> Remedy:
+    first = blocking[0]
+    more = f". There are {len(blocking) - 1} more findings" if len(blocking) > 1 else ""
+    cause = f"The rule {first.rule} reports for {first.subject} that {first.reason} ({first.evidence})"
+    return Remedy(f"{cause}. Remedy: {first.remedy}{more}", first.commands)
+
+
 def _passing(job: Job, blocking: Sequence[Finding]) -> Finding | None:
     """Return a finding that ends without help, such as the balancing after a hop. None if another needs a person."""
-    left = [one for one in blocking if not (job.reindex and one.rule == "index_compatible")]
+    left = [one for one in blocking if not (job.request.reindex and one.rule == "index_compatible")]
     return left[0] if left and all(one.tag is FindingTag.PASSES_BY_ITSELF for one in left) else None

@@ -3,38 +3,21 @@
 from __future__ import annotations
 
 import json
-import os
 import signal
 import sqlite3
-import tempfile
 import time
 from collections import Counter
-from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, closing, contextmanager
+from collections.abc import Callable
+from contextlib import AbstractContextManager, closing
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from tests.support.quick_start import Shardlift
+from tests.support.quick_start import Shardlift, started
 from tests.support.terminal import logged, terminal, too_wide
 
 TO = ("--to", "opensearch:3.4.0")
-
-
-@contextmanager
-def started(*words: str) -> Iterator[Shardlift]:
-    """The command in a process of its own, which ends with the block."""
-    with tempfile.TemporaryDirectory() as folder:
-        output = Path(folder) / "output"
-        process = Shardlift(
-            Path(os.environ["SHARDLIFT_HOME"]), *words, output=output, errors=output.with_suffix(".err")
-        )
-        try:
-            yield process
-        finally:
-            process.kill()
-            process.wait(30)
 
 
 def serving() -> AbstractContextManager[Shardlift]:
@@ -178,7 +161,7 @@ def test_a_failed_upgrade_says_what_to_do_until_someone_aborts_it(books: Call, m
     code, _, err = books("upgrade", "books", *TO, "--watch")
     assert code == 1
     assert "Node start failed" in err
-    assert "warning" not in err
+    assert [line for line in err.splitlines() if "warning" in line and "no usable snapshot" not in line] == []
     assert "it did not start" in err
     number = books("task", "list", "books", "--json")[1]["tasks"][0]["task_id"]
     assert f"shardlift task retry {number}" in err
@@ -194,6 +177,9 @@ def test_a_key_answers_the_wait_for_approval(books: Call, fast_home: Path, monke
         person.type("y\ny")
         assert "\n  shardlift task approve books\n" in person.until("press y")
         assert (task_of(books)["approved"], person.echoes) == (False, False)
+        person.type("y")
+        assert "There is no usable snapshot, and approval cannot be undone" in person.until("Press y again")
+        assert task_of(books)["approved"] is False
         person.type("y")
         assert (person.end(), person.echoes) == (0, True)
     assert person.screen.rpartition("✓")[2].startswith(" books was upgraded to OpenSearch 3.4.0: 3 nodes in ")

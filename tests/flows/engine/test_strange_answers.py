@@ -6,7 +6,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from shardlift.model import SnapshotSettings
-from shardlift.model.requests import UpgradeRequest
+from shardlift.model.requests import UpgradeKind, UpgradeRequest
 from shardlift.simulator.build import sim_image
 from tests.support.clusters.worlds import Lab
 
@@ -22,7 +22,7 @@ def strange(*_: object, **__: object) -> None:
 
 async def test_the_next_hop_waits(lab: Lab) -> None:
     service, backend = lab.service, lab.service.backend
-    await service.upgrade_paths.begin(lab.cluster, UpgradeRequest(lab.cluster.id, NEW.id))
+    await service.upgrades.start(UpgradeRequest(lab.cluster.id, NEW.id), kind=UpgradeKind.PATH)
     await lab.drive()
     known = backend.target
     backend.target = strange  # type: ignore[assignment]
@@ -33,7 +33,7 @@ async def test_the_next_hop_waits(lab: Lab) -> None:
     await lab.clock.sleep(60)
     await lab.advance()
     waiting = await service.upgrade_paths.newest(lab.cluster)
-    assert "hop 2 to opensearch:3.4.0 cannot start: index_compatible" in str(waiting.waiting_for), "it was tried again"
+    assert (waiting.begun, waiting.waits.rules) == (1, ("index_compatible",)), "it was tried again"
 
 
 async def test_a_snapshot_is_late_and_said_once(lab: Lab) -> None:

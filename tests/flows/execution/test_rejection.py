@@ -30,7 +30,7 @@ from shardlift.model import (
     WaitAction,
     WaitKind,
 )
-from shardlift.model.requests import PolicyChange, RestartRequest, UpgradeRequest
+from shardlift.model.requests import PolicyChange, RestartRequest, UpgradeKind, UpgradeRequest
 from shardlift.simulator import membership
 from shardlift.simulator.build import sim_image
 from shardlift.simulator.driver import SimDriver
@@ -354,7 +354,9 @@ async def test_a_program_fetches_before_the_stop_and_gets_an_action_of_its_own(l
 
 async def test_its_upgrade_path_ends(lab: Lab) -> None:
     paths = lab.service.upgrade_paths
-    await paths.begin(lab.cluster, UpgradeRequest(lab.cluster.id, NEW.id, Strategy.IN_PLACE, policy=CANARY), ())
+    await lab.service.upgrades.start(
+        UpgradeRequest(lab.cluster.id, NEW.id, Strategy.IN_PLACE, policy=CANARY), kind=UpgradeKind.PATH
+    )
     task = await until_it_waits(lab, (await lab.service.tasks(lab.cluster.id)).items[0])
     await lab.service.reject(task.id)
     await lab.advance()

@@ -93,10 +93,10 @@ async def test_a_css_client_that_hangs_up_starts_no_upgrade(slow: Slow) -> None:
 
 async def test_one_slow_cluster_delays_no_other(slow: Slow) -> None:
     service, other = slow.world.service, await add_cluster(slow.world.api, slow.world.mine, "other", "a")
-    await service.upgrade_paths.queue([UpgradeRequest(slow.world.cluster.id, NEW)])
+    await service.upgrades.queue([UpgradeRequest(slow.world.cluster.id, NEW)])
     async with running(service, service.runner(rest_s=0.05), Loops.RUNNER):
         await slow.asked.wait()
-        await service.upgrade_paths.queue([UpgradeRequest(other.id, NEW)])
+        await service.upgrades.queue([UpgradeRequest(other.id, NEW)])
         while (await service.upgrade_paths.newest(other)).status is UpgradePathStatus.RUNNING:
             await service.clock.sleep(0.1)
     assert (await service.upgrade_paths.newest(slow.world.cluster)).begun == 0

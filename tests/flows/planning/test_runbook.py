@@ -41,7 +41,7 @@ async def test_a_person_would_do_what_shardlift_does(lab: Lab, strategy: Strateg
     lab.world.jobs |= {"ml", "transform"}
     policy = Policy(canary=canary)
     asked = UpgradeRequest(cluster_id=lab.cluster.id, image=NEW.id, strategy=strategy, policy=policy)
-    actions = await lab.service.runbook(asked)
+    actions = await lab.service.upgrades.runbook(asked)
     assert ["approves" in one.until for one in actions].count(True) == canary
     planned = requests(actions)
     done: list[tuple[str, str]] = []

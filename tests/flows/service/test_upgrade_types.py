@@ -8,7 +8,7 @@ import pytest
 
 from shardlift.errors import RefusedError, UsageError
 from shardlift.model import Image, Strategy, TaskStatus
-from shardlift.model.requests import UpgradeRequest
+from shardlift.model.requests import UpgradeKind, UpgradeRequest
 from shardlift.simulator.build import sim_image
 from tests.support.clusters.worlds import Lab
 
@@ -33,11 +33,11 @@ async def listed(lab: Lab, upgrade_type: str) -> list[str]:
 
 
 async def test_an_upgrade_path_to_another_image_of_the_version_is_one_hop(lab: Lab) -> None:
-    report = await lab.service.upgrade_paths.plan(lab.cluster, UpgradeRequest(lab.cluster.id, PATCHED.id))
+    report = await lab.service.upgrades.check(UpgradeRequest(lab.cluster.id, PATCHED.id), kind=UpgradeKind.PATH)
     assert [hop.hop.image.id for hop in report.hops] == [PATCHED.id]
     assert report.blocking == ()
     with pytest.raises(RefusedError, match="already runs this image"):
-        await lab.service.upgrade_paths.plan(lab.cluster, UpgradeRequest(lab.cluster.id, OLD.id))
+        await lab.service.upgrades.check(UpgradeRequest(lab.cluster.id, OLD.id), kind=UpgradeKind.PATH)
 
 
 async def test_the_type_same_ends_with_the_newest_image_of_the_version(lab: Lab) -> None:

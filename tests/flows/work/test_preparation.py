@@ -28,7 +28,7 @@ from shardlift.model import (
     UpgradePathStatus,
     WaitKind,
 )
-from shardlift.model.requests import RestartRequest, UpgradeRequest
+from shardlift.model.requests import RestartRequest, UpgradeKind, UpgradeRequest
 from shardlift.server.css.documents import UpgradeDetailInfo
 from shardlift.service.service import Service
 from shardlift.simulator.backend import SimBackend
@@ -195,9 +195,9 @@ def young(lab: Lab) -> None:
 async def test_each_hop_has_all_options_of_the_request(slow: Lab) -> None:
     young(slow)
     request = UpgradeRequest(
-        slow.cluster.id, NEW.id, Strategy.IN_PLACE, "ours", policy=Policy(canary=True), rehearse=False
+        slow.cluster.id, NEW.id, Strategy.IN_PLACE, agency="ours", policy=Policy(canary=True), rehearse=False
     )
-    await slow.service.upgrade_paths.begin(slow.cluster, request)
+    await slow.service.upgrades.start(request, kind=UpgradeKind.PATH)
     for _ in range(2):
         task = (await slow.service.tasks(slow.cluster.id)).items[0]
         assert (task.agency, task.policy, task.strategy) == ("ours", request.policy, Strategy.IN_PLACE)
@@ -211,7 +211,7 @@ async def test_each_hop_has_all_options_of_the_request(slow: Lab) -> None:
 async def test_a_path_shows_its_preparation_and_does_not_repeat_a_failed_rehearsal_at_once(slow: Lab) -> None:
     paths = slow.service.upgrade_paths
     hosts_of(slow).starts = False
-    await paths.queue([UpgradeRequest(slow.cluster.id, NEW.id)])
+    await slow.service.upgrades.queue([UpgradeRequest(slow.cluster.id, NEW.id)])
     async with slow.working():
         await slow.clock.sleep(100)
         assert (await paths.newest(slow.cluster)).waits.kind is WaitKind.PREPARE
@@ -219,3 +219,12 @@ async def test_a_path_shows_its_preparation_and_does_not_repeat_a_failed_rehears
     path = await paths.newest(slow.cluster)
     assert (path.waits.rules, hosts_of(slow).calls) == (("target_starts",), ["download", "rehearses", "tidy"])
     assert path.look_at - slow.clock.now() > timedelta(minutes=50)
+
+
+async def test_the_check_of_a_path_rehearses_its_first_hop_only_on_request(slow: Lab) -> None:
+    young(slow)
+    hosts_of(slow).starts = False
+    request = UpgradeRequest(slow.cluster.id, NEW.id)
+    assert (await slow.service.upgrades.check(request, kind=UpgradeKind.PATH)).blocking == ()
+    rehearsed = await slow.service.upgrades.check(replace(request, rehearse=True), kind=UpgradeKind.PATH)
+    assert {one.rule for one in rehearsed.blocking} == {"target_starts"}

@@ -34,7 +34,7 @@ async def turns(count: int) -> None:
 @pytest.mark.lab(images=(ES_710, OS_1, OS_2), runs=ES_710)
 async def test_no_hop_goes_on_after_the_abort_of_its_upgrade_path(lab: Lab, tmp_path: Path) -> None:
     request = UpgradeRequest(lab.cluster.id, OS_2.reference, strategy=Strategy.IN_PLACE)
-    await lab.service.upgrade_paths.begin(lab.cluster, request, (OS_1.reference,))
+    await lab.service.upgrades.start(replace(request, via=(OS_1.reference,)))
     await lab.drive()  # the first hop is done, and the next one begins
     hops = set()
     for moment in MOMENTS:

@@ -9,7 +9,7 @@ import pytest
 
 from shardlift.errors import RefusedError, UsageError
 from shardlift.model import Policy, Severity, SnapshotSettings
-from shardlift.model.requests import RestartRequest, UpgradeRequest
+from shardlift.model.requests import RestartRequest, UpgradeKind, UpgradeRequest
 from shardlift.model.restore import RestoreOptions
 from shardlift.simulator import snapshots
 from shardlift.summary import standings
@@ -63,7 +63,7 @@ async def test_a_failure_is_recorded_for_later_checks_and_summaries(lab: Lab) ->
     saved = (await lab.service.check(request(lab))).snapshots
     assert (saved.failed, len(saved.missing)) == (("shardlift",), saved.indices)
     assert from_snapshot(saved, lab.clock.now()).warns
-    assert [one.rule for one in (await lab.service.check(request(lab), snapshot=True)).blocking] == [
+    assert [one.rule for one in (await lab.service.check(request(lab, snapshot=True))).blocking] == [
         "snapshot_possible"
     ]
     standing = await standings.of_cluster(lab.service, await lab.service.cluster(lab.cluster.id))
@@ -77,10 +77,10 @@ async def test_a_check_never_verifies_and_only_warns_about_an_unverified_snapsho
     await take_externally(lab, "nightly")
     recorded = (await lab.service.cluster(lab.cluster.id)).verifications
     assert await check(lab) == [WARN]
-    report = await lab.service.check(request(lab, policy=Policy(downtime=True)), snapshot=True)
+    report = await lab.service.check(request(lab, policy=Policy(downtime=True), snapshot=True))
     assert (report.blocking, report.snapshots.unverified) == ((), ("shardlift",))
-    await lab.service.upgrade_paths.plan(await lab.service.cluster(lab.cluster.id), request(lab, backup_check=True))
-    await lab.service.groups.check([request(lab, backup_check=True)], snapshot=True)
+    await lab.service.upgrades.check(request(lab, backup_check=True), kind=UpgradeKind.PATH)
+    await lab.service.upgrades.check_group([request(lab, backup_check=True, snapshot=True)])
     assert (await lab.service.cluster(lab.cluster.id)).verifications == recorded
 
 
@@ -89,9 +89,9 @@ async def test_a_check_never_verifies_and_only_warns_about_an_unverified_snapsho
     [
         (lambda lab: lab.submit(backup_check=True), "indices_backed_up"),
         (lambda lab: lab.service.upgrade(request(lab, policy=Policy(downtime=True, by_hand=True))), "way_back_exists"),
-        (lambda lab: lab.service.groups.begin([request(lab)], snapshot=True), "snapshot_possible"),
+        (lambda lab: lab.service.upgrades.start(request(lab, snapshot=True)), "snapshot_possible"),
         (
-            lambda lab: lab.service.upgrade_paths.begin(lab.cluster, request(lab, backup_check=True)),
+            lambda lab: lab.service.upgrades.start(request(lab, backup_check=True), kind=UpgradeKind.PATH),
             "indices_backed_up",
         ),
     ],
@@ -111,7 +111,7 @@ async def test_an_upgrade_verifies_the_snapshot_that_it_relies_on(lab: Lab, star
 
 
 async def test_a_queued_upgrade_waits_while_its_repository_fails(lab: Lab) -> None:
-    await lab.service.groups.begin([request(lab)], snapshot=True)
+    await lab.service.upgrades.start(request(lab, snapshot=True))
     lab.world.repository_shared = False
     await lab.advance()
     assert (await statuses(lab), (await lab.service.tasks(lab.cluster.id)).items) == ({}, ())

@@ -25,7 +25,7 @@ from shardlift.model import (
     WaitKind,
 )
 from shardlift.model.job import JobKind
-from shardlift.model.requests import RestartRequest, UpgradeRequest
+from shardlift.model.requests import RestartRequest, UpgradeKind, UpgradeRequest
 from shardlift.simulator.build import sim_image
 from shardlift.simulator.reindexing import count
 from shardlift.store.journal import Journal
@@ -47,7 +47,8 @@ def request(lab: Lab, **more: object) -> UpgradeRequest:
 
 
 async def begin(lab: Lab, via: tuple[str, ...] = (), **more: object) -> UpgradePath:
-    return await lab.service.upgrade_paths.begin(await cluster_of(lab), request(lab, **more), via)
+    await lab.service.upgrades.start(request(lab, via=via, **more), kind=UpgradeKind.PATH)
+    return await lab.service.upgrade_paths.newest(lab.cluster)
 
 
 async def cluster_of(lab: Lab) -> Cluster:
@@ -97,7 +98,7 @@ async def images_of_tasks(lab: Lab) -> list[str]:
 
 
 async def test_a_check_describes_each_hop_and_changes_nothing(lab: Lab) -> None:
-    report = await lab.service.upgrade_paths.plan(await cluster_of(lab), request(lab), ALL_HOPS)
+    report = await lab.service.upgrades.check(request(lab, via=ALL_HOPS))
     assert [(hop.hop.source, hop.hop.image.reference) for hop in report.hops] == [
         ("elasticsearch:6.8.23", "elasticsearch:7.10.2"),
         ("elasticsearch:7.10.2", "opensearch:1.3.20"),
@@ -142,7 +143,7 @@ async def test_an_impossible_later_hop_blocks_the_first(lab: Lab) -> None:
 
 async def test_each_finding_is_at_the_first_hop_that_it_concerns(lab: Lab) -> None:
     lab.world.persistent["discovery.zen.publish_timeout"] = "31s"
-    report = await lab.service.upgrade_paths.plan(await cluster_of(lab), request(lab))
+    report = await lab.service.upgrades.check(request(lab))
     warned = [[one.evidence for one in hop.check.findings if one.rule == "no_archived_settings"] for hop in report.hops]
     assert warned[1] == ["discovery.zen.publish_timeout=31s"]
     assert warned[2] == []
@@ -178,7 +179,7 @@ async def test_the_upgrade_path_waits_until_the_operator_has_rebuilt_indices(lab
 
 async def test_an_upgrade_path_rebuilds_indices_between_its_hops_if_it_may(lab: Lab) -> None:
     before = {name: count(lab.world, name) for name in ("index-0", "index-1")}
-    begun = await lab.service.upgrade_paths.begin(await cluster_of(lab), request(lab), ALL_HOPS, reindex=True)
+    begun = await begin(lab, ALL_HOPS, reindex=True)
     assert begun.reindex
     await upgraded_at_once(lab)
     waits: set[str] = set()
@@ -199,7 +200,7 @@ async def test_an_upgrade_path_rebuilds_indices_between_its_hops_if_it_may(lab: 
 
 async def before_old_indices(lab: Lab) -> None:
     """Begin a path whose next hop needs new indices."""
-    await lab.service.upgrade_paths.begin(await cluster_of(lab), request(lab, image=OS_2.reference), reindex=True)
+    await begin(lab, image=OS_2.reference, reindex=True)
     await upgraded_at_once(lab)
 
 
@@ -283,7 +284,7 @@ async def test_a_waiting_upgrade_path_continues_by_itself(lab: Lab) -> None:
 
 @pytest.mark.parametrize("reindex", [False, True])
 async def test_a_cluster_that_is_only_busy_needs_a_person_only_after_a_while(lab: Lab, reindex: bool) -> None:
-    await lab.service.upgrade_paths.begin(await cluster_of(lab), request(lab), ALL_HOPS, reindex=reindex)
+    await begin(lab, ALL_HOPS, reindex=reindex)
     if reindex:  # the third hop also needs new indices
         await upgraded_at_once(lab)
         await lab.advance()
@@ -362,3 +363,34 @@ async def test_the_options_of_the_request_apply_to_every_hop(lab: Lab) -> None:
         await lab.advance()
     assert (await newest(lab)).status is UpgradePathStatus.SUCCESS
     assert {(node.engine, node.version) for node in lab.world.nodes.values()} == {(OS, OS_1.version)}
+
+
+@pytest.mark.lab(images=ALL, runs=OS_1, nodes=1, replicas=0)
+@pytest.mark.parametrize(
+    ("options", "snapshots"),
+    [({"policy": Policy(downtime=True, by_hand=True)}, 2), ({"policy": Policy(downtime=True)}, 1)],
+    ids=["without rollback data", "with rollback data"],
+)
+async def test_a_path_takes_a_snapshot_of_rebuilt_indices_only_if_a_hop_needs_it(
+    lab: Lab, options: dict, snapshots: int
+) -> None:
+    await begin(lab, snapshot=True, reindex=True, **options)
+    assert (await finish_with_jobs(lab)).status is UpgradePathStatus.SUCCESS
+    assert len(lab.world.snapshots) == snapshots
+
+
+@pytest.mark.lab(images=ALL, runs=OS_1)
+async def test_a_path_with_a_backup_check_takes_one_more_snapshot_after_a_rebuild(lab: Lab) -> None:
+    await begin(lab, snapshot=True, reindex=True, backup_check=True)
+    assert (await finish_with_jobs(lab)).status is UpgradePathStatus.SUCCESS
+    first, second = lab.world.snapshots.values()
+    assert ({*first.indices}, {*second.indices}) == ({"index-0", "index-1"}, {*lab.world.indices})
+
+
+async def finish_with_jobs(lab: Lab) -> UpgradePath:
+    """Return the path once it has ended or needs an operator."""
+    while (path := await run(lab)).status is UpgradePathStatus.RUNNING:
+        if path.waits is not None and path.waits.kind is WaitKind.HOP_BLOCKED:
+            break
+        await lab.clock.sleep(2)
+    return path

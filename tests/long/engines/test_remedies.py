@@ -263,7 +263,7 @@ async def test_a_runbook_is_followed_and_an_old_index_becomes_read_only() -> Non
         asked = UpgradeRequest(
             cluster_id=managed.cluster_id, image=target, strategy=Strategy.AUTO, policy=Policy(canary=True)
         )
-        for action in await managed.service.runbook(asked):
+        for action in await managed.service.upgrades.runbook(asked):
             await do_by_hand(managed, action, target)
         await managed.green()
         assert (await managed.settings(), await troubles.started(managed)) == before
@@ -291,7 +291,7 @@ async def test_the_runbook_of_a_downtime_is_followed() -> None:
         asked = UpgradeRequest(cluster_id=managed.cluster_id, image=_TARGET, policy=Policy(downtime=True))
         (found,) = (one for one in (await managed.service.check(asked)).blocking if one.rule == "no_transient_settings")
         await managed.rest(*request_in(found.remedy))
-        for action in await managed.service.runbook(asked):
+        for action in await managed.service.upgrades.runbook(asked):
             say(f"{action.where}: {action.command}; until {action.until}")
             node = next((one for one in real.nodes if one.name == action.node), None)
             if action.where == "cluster":

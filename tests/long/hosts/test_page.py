@@ -13,7 +13,7 @@ from playwright.sync_api import BrowserContext, expect
 from tests.engine.secured import LOGIN
 from tests.hosts.books import HOSTS, Books
 from tests.hosts.upgrades import UPGRADE_S, log_in, nothing_left, versions_of
-from tests.real.site import browser, context, fact, press, running_site
+from tests.real.site import approve_without_snapshot, browser, context, fact, press, running_site
 
 __all__ = ["browser", "context"]
 
@@ -68,7 +68,7 @@ def test_an_upgrade_over_ssh_by_clicks(
         expect(page.locator("#log")).to_contain_text("INFO")
         expect(fact(page, "Clients affected")).to_contain_text("No")
         see("is waiting for approval")
-        press(page, "Approve")
+        approve_without_snapshot(page)
         see("books was upgraded to OpenSearch 3.4.0", UPGRADE_S)
         expect(page.locator("#state")).to_contain_text("root started the upgrade")
     assert versions_of(books) == ["3.4.0"] * len(HOSTS)

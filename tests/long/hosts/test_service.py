@@ -15,6 +15,7 @@ from tests.engine.secured import LOGIN
 from tests.hosts.books import HOSTS, Books
 from tests.hosts.fake_cluster import create_fake_cluster
 from tests.hosts.rack import PROJECT, Rack, address
+from tests.support.scripting_page import list_units
 
 HOST = "h1"
 _PATIENCE_S = 900
@@ -101,6 +102,29 @@ def test_a_task_continues_after_a_restart_of_the_unit_and_of_the_machine(rack: R
         restart(rack)
         until_continued(rack, task)
     assert ask(rack, "task watch", task)["status"] == "SUCCESS"
+
+
+def test_stopping_the_timer_unit_of_the_manual_leaves_no_node_down(rack: Rack, books: Books) -> None:
+    unit = "upgrade-weekly.service"
+    rack.run(HOST, "sudo systemctl stop shardlift")
+    ask(rack, "cluster create weekly --driver sim --image opensearch:2.19.4 --data 1MiB --speed 2 --project default")
+    for path, text in list_units().items():
+        rack.run(HOST, f"sudo tee {path.replace('books', 'weekly')}", text.replace("books", "weekly").encode())
+    rack.run(HOST, "sudo systemctl enable --now upgrade-weekly.timer")
+    assert unit in rack.run(HOST, "systemctl list-timers")
+
+    rack.run(HOST, f"sudo systemctl start --no-block {unit}")
+    stopped = f"sudo journalctl -u {unit} | grep ': stopped'"
+    rack.run(HOST, f'timeout {_PATIENCE_S} sh -c "until {stopped}; do sleep 0.1; done"')
+    rack.run(HOST, f"sudo systemctl stop {unit}")
+    assert rack.run(HOST, f"systemctl show --value -p ExecMainStatus {unit}").strip() == "143"
+    status = ask(rack, "status weekly")
+    assert (status["interrupted"], all(node["version"] for node in status["nodes"])) == (True, True)
+
+    for _ in range(2):
+        rack.run(HOST, f"sudo systemctl start {unit}")
+    assert [task["status"] for task in ask(rack, "task list weekly")["tasks"]] == ["SUCCESS"]
+    rack.run(HOST, "sudo systemctl start shardlift")
 
 
 def restart_unit(rack: Rack) -> None:

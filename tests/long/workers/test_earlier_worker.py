@@ -14,7 +14,7 @@ import pytest
 
 from shardlift.config.settings import Settings
 from shardlift.model import Cluster, InstanceType, Simulation, TaskStatus, UpgradePathStatus
-from shardlift.model.requests import CreateCluster, NodeGroup, UpgradeRequest
+from shardlift.model.requests import CreateCluster, NodeGroup, UpgradeKind, UpgradeRequest
 from shardlift.server.backends import open_home_service
 from shardlift.service.service import Service
 from tests.support.databases.fleet import NEW, OLD, Relay, Worker, until_ended, witnessed
@@ -67,7 +67,8 @@ async def test_it_begins_no_hop_of_a_job_and_no_task_that_is_not_prepared(fast_h
             waiting = await service.upgrade(UpgradeRequest((await cluster(service, project, "slow", OLD)).id, NEW))
             with psycopg.connect(url) as connection:
                 connection.execute("UPDATE task SET to_prepare = 'rehearse'")
-            first = await paths.begin(ours, UpgradeRequest(ours.id, NEW), reindex=True)
+            await service.upgrades.start(UpgradeRequest(ours.id, NEW, reindex=True), kind=UpgradeKind.PATH)
+            first = await paths.newest(ours)
             settings = {"PYTHONPATH": release, "SHARDLIFT_HOME": str(fast_home), "SHARDLIFT_DATABASE_URL": url}
             queue = [sys.executable, "-c", _QUEUE, theirs.id, NEW]
             await asyncio.to_thread(subprocess.run, queue, env=os.environ | settings, check=True)

@@ -14,7 +14,7 @@ import pytest
 from shardlift.background.loops import working
 from shardlift.config.settings import Settings
 from shardlift.model import InstanceType, Simulation, TaskStatus, UpgradePathStatus
-from shardlift.model.requests import CreateCluster, NodeGroup, UpgradeRequest
+from shardlift.model.requests import CreateCluster, NodeGroup, UpgradeKind, UpgradeRequest
 from shardlift.server.backends import open_home_service
 from shardlift.store.tables import metadata
 from tests.support.databases.fleet import NEW, witnessed
@@ -48,7 +48,9 @@ async def test_a_path_only_takes_longer(fast_home: Path, kind: str) -> None:
             cluster = await service.create_cluster(
                 CreateCluster(project, "books", "opensearch:1.3.20", nodes, driver="sim", simulation=data)
             )
-            await stalled(settings, paths.begin(cluster, UpgradeRequest(cluster.id, NEW), reindex=True))
+            await stalled(
+                settings, service.upgrades.start(UpgradeRequest(cluster.id, NEW, reindex=True), kind=UpgradeKind.PATH)
+            )
             task_id = (await paths.newest(cluster)).task_id
             while not (await service.task(task_id)).completed:
                 await service.clock.sleep(0.1)

@@ -8,7 +8,7 @@ from pathlib import Path
 from playwright.sync_api import Browser, BrowserContext, Page, expect
 
 from tests.real.gallery import Gallery, closed_window, node, until
-from tests.real.site import Site, fact, press
+from tests.real.site import Site, approve_without_snapshot, fact, press
 from tests.support.clusters.rest_cluster import Member, RestCluster, serving
 
 
@@ -210,7 +210,7 @@ def test_a_group_goes_one_after_the_other_through_a_killed_server(site: Site, co
     expect(page.locator("tr", has_text="east")).to_contain_text("Starts after west")
     assert site.ask("GET", "clusters/east/tasks")["total"] == 0
     follow(page, "Task")
-    press(page, "Approve")
+    approve_without_snapshot(page)
     follow(page, "Clusters")
     expect(page.locator("tr", has_text="east")).to_contain_text("approval")
     assert (versions(site, "west"), versions(site, "north")) == (["3.8.0"] * 3, ["2.19.4"] * 3)
@@ -318,7 +318,7 @@ def test_ten_tabs_and_a_restarted_server(site: Site, context: BrowserContext) ->
     site.start()
     expect(tabs[0].locator("#connection")).to_be_hidden()
     press(tabs[0], "Open the upgrade")
-    press(tabs[0], "Approve")
+    approve_without_snapshot(tabs[0])
     for tab in tabs:
         show(tab, visible=True)
         see(tab, "logs-eu was upgraded to OpenSearch 3.4.0")
@@ -334,7 +334,7 @@ def test_a_shared_link_leads_guests_to_this_upgrade(site: Site, browser: Browser
     page.goto(link)
     see(page, "You are signed in as")
     press(page, "Stay")
-    expect(page.get_by_role("button", name="Approve")).to_be_visible()
+    expect(page.get_by_role("link", name="Approve")).to_be_visible()
 
     with browser.new_context(timezone_id="Asia/Kolkata", viewport={"width": 1920, "height": 1080}) as others:
         guest = others.new_page()

@@ -17,7 +17,7 @@ _ROUTES = {
         GET /assets/{name}; GET /icons/{state}.svg""",
     "read the API documentation": "GET /docs; GET /docs/assets/{name}; GET /docs/start.js; GET /openapi.json",
     "view clusters and tasks": """
-        GET /; GET /live/overview; GET /wall; GET /live/wall; GET /add; GET /help
+        GET /; GET /live/overview; GET /wall; GET /live/wall; GET /add; GET /help; GET /help/{name:path}
         GET /clusters/{name}; GET /live/clusters/{name}
         GET /tasks/{task_id}; GET /live/tasks/{task_id}; GET /tasks/{task_id}/wall; GET /live/tasks/{task_id}/wall
         GET /tasks/{task_id}/history; GET /tasks/{task_id}/report; GET /tasks/{task_id}/nodes/{number}""",
@@ -29,7 +29,7 @@ _ROUTES = {
         GET C/index_snapshots; GET C/index_snapshot/policy; GET C/vpcepservice/connections
         GET A/clusters; GET A/clusters/{cluster}; GET A/clusters/{cluster}/activities; GET A/clusters/{cluster}/targets
         GET A/clusters/{cluster}/tasks; GET A/clusters/{cluster}/route; GET A/clusters/{cluster}/spare-hosts
-        GET A/clusters/{cluster}/restores
+        GET A/clusters/{cluster}/restores; GET A/clusters/{cluster}/upgrade
         GET A/clusters/{cluster}/comparisons/{comparison}; GET A/clusters/{cluster}/comparisons/{comparison}/report
         GET /clusters/{name}/comparisons/{comparison}; GET /live/clusters/{name}/comparisons/{comparison}
         GET /clusters/{name}/comparisons/{comparison}/report
@@ -60,6 +60,7 @@ _ROUTES = {
         POST A/clusters/{cluster}/restart; POST A/clusters/{cluster}/restart/checks
         POST A/tasks/{task_id}/retry; POST A/tasks/{task_id}/pause; POST A/tasks/{task_id}/resume
         POST A/tasks/{task_id}/reject
+        GET /tasks/{task_id}/approve; POST /tasks/{task_id}/do/approve
         POST A/tasks/{task_id}/approve; PATCH A/tasks/{task_id}/policy; POST A/tasks/{task_id}/abort
         POST /clusters/{name}/upgrade; GET /clusters/{name}/upgrade/commands; POST /clusters/{name}/path/{action}
         POST /clusters/{name}/nodes/{kind}; POST /clusters/{name}/nodes/{kind}/checks

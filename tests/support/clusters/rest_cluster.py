@@ -80,6 +80,7 @@ class RestCluster:
     zone_attribute: str = "zone"
     own_attributes: tuple[str, ...] = ()  # each node has its name in these
     new_each_s: int = 0
+    cpu_percent: int = 9
     refused: tuple[str, ...] = ()
     http_address: str = ""  # of all nodes; an adoption needs one
     uuid: str = "8Sx0dJm1Rk2vYc5nT3hPqw"
@@ -245,8 +246,8 @@ class RestCluster:
                 node_id: {
                     "timestamp": int(time.time()),
                     "name": member.name,
-                    "os": {"cpu": {"percent": 9, "load_average": {"1m": 1.5, "5m": 1.5, "15m": 1.5}}},
-                    "process": {"cpu": {"percent": 9, "total_in_millis": 123456}},
+                    "os": {"cpu": {"percent": self.cpu_percent, "load_average": {"1m": 1.5, "5m": 1.5, "15m": 1.5}}},
+                    "process": {"cpu": {"percent": self.cpu_percent, "total_in_millis": 123456}},
                     "jvm": {"mem": {"heap_used_percent": 40, "heap_max_in_bytes": 31 * _GIB}},
                     "thread_pool": {"search": pool, "write": pool, "get": pool},
                     "fs": {"total": {"total_in_bytes": 4000 * _GIB, "available_in_bytes": 3000 * _GIB}},

@@ -200,7 +200,7 @@ async def test_only_an_administrator_lets_a_path_rebuild_indices(world: World) -
         assert (answer.status_code, "Only an administrator can rebuild" in answer.text) == (403, True)
     assert await paths.of_cluster(cluster) == ()
 
-    await paths.queue([UpgradeRequest(cluster.id, NEW_ES)])
+    await world.service.upgrades.queue([UpgradeRequest(cluster.id, NEW_ES)])
     finding = {"rule": "index_compatible", "subject": "index-1", "reason": "old", "remedy": "rebuild it"}
     blocked = Wait(WaitKind.HOP_BLOCKED, "old", {"findings": [finding]})
     async with world.service.leases.held(cluster.id) as lease:

@@ -35,7 +35,7 @@ pytestmark = pytest.mark.asyncio(loop_scope="session")
 
 # What the service works with, and what reads clusters for all who may see them. Its other attributes take requests.
 NO_REQUESTS = {"settings", "store", "backend", "clock", "sites", "leases"}
-NO_REQUESTS |= {"activities", "follower", "monitor", "presences"}
+NO_REQUESTS |= {"activities", "follower", "monitor", "presences", "attendance"}
 
 
 def requests_of(service: Service) -> dict[str, Callable[..., object]]:
@@ -78,14 +78,15 @@ async def test_each_route_names_a_request_or_a_right(api: ApiClient) -> None:
 
 async def test_the_service_refuses_programs_and_hosts_without_the_help_of_a_route(world: World) -> None:
     service, cluster, program = world.service, world.cluster, Policy(host_command=("/none",))
-    upgrade, paths = UpgradeRequest(cluster.id, NEW, policy=program), service.upgrade_paths
+    upgrade, upgrades = UpgradeRequest(cluster.id, NEW, policy=program), service.upgrades
     moves = (
         MigrateRequest(cluster.id, "az-a", "az-b", policy=program),
         RestartRequest(cluster.id, policy=Policy(script="/none")),
         ReplaceRequest(cluster.id, cluster.nodes[0].name, host="host.invalid"),
     )
-    calls = [(request, upgrade) for request in (service.check, service.runbook, service.upgrade)]
-    calls += [(paths.plan, cluster, upgrade), (paths.begin, cluster, upgrade), (paths.queue, [upgrade])]
+    calls = [(request, upgrade) for request in (service.check, upgrades.runbook, service.upgrade)]
+    calls += [(upgrades.check, upgrade), (upgrades.start, upgrade), (upgrades.start_group, [upgrade])]
+    calls += [(upgrades.queue, [upgrade])]
     calls += [(request, move) for request in (service.check_move, service.move) for move in moves]
     for request, *arguments in calls:
         with (
@@ -98,7 +99,7 @@ async def test_the_service_refuses_programs_and_hosts_without_the_help_of_a_rout
 async def test_the_service_refuses_a_viewer_the_checks_that_work_on_hosts(world: World) -> None:
     cluster = await add_cluster_over_ssh(world)
     upgrade = UpgradeRequest(cluster.id, NEW)
-    for request, *arguments in ((world.service.check, upgrade), (world.service.upgrade_paths.plan, cluster, upgrade)):
+    for request, *arguments in ((world.service.check, upgrade), (world.service.upgrades.check, upgrade)):
         with calling(Level.VIEWER), pytest.raises(NotPermittedError, match="the check accesses its hosts"):
             await request(*arguments)
 

@@ -177,3 +177,13 @@ def test_the_answer_of_an_older_server_is_shown_too(books: Command, capsys) -> N
     newer = ("summary", "rules_held", "elected_master")
     check_sheet({name: value for name, value in report.items() if name not in newer}, "books").print()
     assert capsys.readouterr().out.startswith("✓ All checks passed.\n\nPlan: 3 nodes, one at a time\n")
+
+
+def test_a_check_by_url_applies_the_load_check_and_the_path(shardlift: Command) -> None:
+    with serving(RestCluster(THREE, cpu_percent=99)) as url:
+        check = ("check", url, "--to", "3.4.0", "--json")
+        assert (shardlift(*check)[0], shardlift(*check, "--via", "9.9.9")[0]) == (0, 3)
+        code, found, _ = shardlift(*check, "--load-check")
+        assert (code, {one["rule"] for one in found["findings"] if one["severity"] == "block"}) == (3, {"load_low"})
+        code, found, _ = shardlift(*check, "--via", "3.3.2")
+        assert (code, [hop["to"] for hop in found["route"]["hops"]]) == (0, ["opensearch:3.3.2", "opensearch:3.4.0"])

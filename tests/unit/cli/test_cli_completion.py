@@ -50,3 +50,14 @@ def test_a_missing_home_stays_missing(complete, fast_home, monkeypatch):
     monkeypatch.setenv("SHARDLIFT_HOME", str(fast_home / "none"))
     assert complete("shardlift cluster show ").split() == []
     assert not (fast_home / "none").exists()
+
+
+def test_versions_and_snapshots(books, complete):
+    assert books("snapshot", "create", "books", "--name", "nightly")[0] == 0
+    assert complete("shardlift snapshot restore books n").split() == ["nightly"]
+    assert complete("shardlift snapshot delete other ").split() == []
+    offered = complete("shardlift upgrade books --to ").split()
+    assert ("3.4.0" in offered, "8.19.21" in offered) == (True, False), "only its own engine"
+    assert "8.19.21" in complete("shardlift check other --to 8.").split()
+    assert books("snapshot", "list", "books", "--json")[1]["snapshots"][0]["version"] == "2.19.4"
+    assert " 2.19.4 " in books("snapshot", "list", "books")[1]

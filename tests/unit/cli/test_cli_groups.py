@@ -44,7 +44,7 @@ def test_a_failure_holds_the_rest_and_watching_the_last_cluster_continues_all(tw
     assert two("fault", "add", "staging", "no-start", "--node", "1", "--times", "1")[0] == 0
     code, out, err = two("upgrade", "staging", "prod", *TO)
     assert (code, "`shardlift route watch prod`" in err) == (0, True)
-    assert out.splitlines()[0] == "◷ staging is about to be upgraded to OpenSearch 3.4.0."
+    assert out.splitlines()[0] == "◆ No process is running the upgrade of staging."
     assert out.splitlines()[-1].split() == ["◷", "prod", "Starts", "after", "staging"]
 
     code, path, err = two("route", "watch", "prod", "--json")

@@ -31,9 +31,9 @@ def test_the_first_page_has_first_steps_and_each_command_in_a_group(shardlift, h
     assert lines[:8] == [
         "Upgrade Elasticsearch and OpenSearch clusters node by node.",
         "",
-        "  shardlift check https://node-1:9200 --user admin  check it",
-        "  shardlift cluster adopt prod URL --ssh ops@       register it",
-        "  shardlift upgrade prod --to 3.8 --watch           upgrade it",
+        "  shardlift check https://node-1:9200 --user admin    check it",
+        "  shardlift cluster adopt prod URL --ssh ops@         register it",
+        "  shardlift upgrade prod --to 3.8 --snapshot --watch  upgrade it",
         "",
         "Common commands",
         lines[7],
@@ -69,3 +69,21 @@ def test_many_options_stand_in_groups_with_named_values(help_of):
     assert titles == ["Examples", "Arguments", "Options", "Safety", "Timing", "Host access", "Output"]
     assert re.search(r"^  --batch-size N +Maximum.*Default: 1\.", page, re.MULTILINE | re.DOTALL)
     assert "--to ZONES" in help_of("migrate")
+
+
+@pytest.mark.parametrize(
+    ("typed", "suggested"),
+    [
+        ("-h", "shardlift --help"),
+        ("task watch -h", "shardlift task watch --help"),
+        ("help upgrade", "shardlift upgrade --help"),
+        ("version", "shardlift --version"),
+        ("logs prod", "shardlift task show prod --verbose"),
+        ("task cancel prod", "shardlift task abort prod"),
+        ("upgrade prod --dry-run", "shardlift check CLUSTER --to VERSION"),
+        ("restore prod nightly", "shardlift snapshot restore prod nightly"),
+    ],
+)
+def test_words_of_other_programs_get_a_suggestion(shardlift, typed: str, suggested: str):
+    code, error, _ = shardlift(*typed.split(), "--json")
+    assert (code, error["commands"][0]) == (2, suggested)

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import io
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from rich.cells import cell_len
 from rich.console import Console
 
 from shardlift.cli.display.layout import PIPE_WIDTH, Sheet
+from shardlift.text.remedy import advise, get_commands
 
 COLUMNS = ["NODE", "ADDRESS", "ZONE", "EMPTY", "NOW"]
 ROWS = [("es-1", "10.0.0.1:9200", "a", None, "elected master, so it goes last"), ("es-2", "10.0.0.2:9200", "b", "", "")]
@@ -35,7 +37,7 @@ def test_fields_wrap_below_their_value_and_leave_out_nothing_but_empty_ones():
 
 def test_a_command_or_a_request_gets_a_line_of_its_own_however_long():
     put = 'PUT orders/_settings {"index.blocks.write": null}'
-    said = f"after `task pause`, run `shardlift reindex production --for 3.8`; or {put}, then try again"
+    said = advise("after `task pause`, run `shardlift reindex production --for 3.8`; or `{}`, then try again", put)
     assert lines(sheet(28).text(said, lead="remedy: ")) == [
         "remedy: after `task pause`,",
         "        run",
@@ -45,6 +47,14 @@ def test_a_command_or_a_request_gets_a_line_of_its_own_however_long():
         "        then try again",
     ]
     assert lines(sheet(PIPE_WIDTH).text(said)) == [said]
+
+
+@pytest.mark.parametrize("name", ["first DELETE /books then", "first `rm -rf /srv/books` then"])
+def test_a_name_is_never_laid_out_as_a_command(name):
+    request = "PUT _ingest/pipeline/clean {}"
+    for said in (f"the pipeline {name} is missing in this cluster", advise("{} is missing: `{}`", name, request)):
+        own_lines = [line for line in lines(sheet(40).text(said)) if line.startswith("  ")]
+        assert own_lines == [f"  {one}" for one in get_commands(said)]
 
 
 def test_a_narrow_table_wraps_then_drops_columns_and_at_last_becomes_blocks():

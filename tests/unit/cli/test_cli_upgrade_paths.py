@@ -44,8 +44,8 @@ def test_an_upgrade_path_starts_only_when_a_person_approves_it(books) -> None:
     assert task["task_id"] == document["hops"][0]["task_id"]
     assert task["route"] == {"route_id": document["route_id"], "hop": 1, "hops_total": 3}
     assert "1/3" in books("task", "list", "books")[1]
-    for *words, ref in (("list", "books", task["task_id"]), ("show", task["task_id"], "books")):
-        assert f"run `shardlift task watch {ref}`" in books("task", *words)[2], "nothing works on it"
+    assert f"run `shardlift task watch {task['task_id']}`" in books("task", "list", "books")[2], "nothing works on it"
+    assert "  shardlift route watch books\n" in books("task", "show", task["task_id"])[1]
     assert books("cluster", "show", "books", "--json")[1]["route"]["hop"] == 1
     assert "hop 1 of 3 to opensearch:3.4.0, RUNNING" in books("cluster", "show", "books")[1]
 

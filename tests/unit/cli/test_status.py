@@ -13,6 +13,7 @@ from shardlift.cli.connection.session import Home
 from shardlift.cli.display.status import print_cluster
 from shardlift.cli.display.task import print_task
 from shardlift.model import Gates, Leaving, Policy, SubStep, TaskKind, TaskStatus, Wait, WaitKind
+from shardlift.planning.snapshots import LastSnapshots
 from shardlift.server.native.schemas.summaries import SummaryDocument
 from shardlift.server.native.status import NodeLineDocument
 from shardlift.summary.brief import brief
@@ -62,6 +63,7 @@ def test_a_cluster_that_waits_for_approval(narrow, capsys, snapshot) -> None:
     one = planned(standing(SubStep.CLUSTER_REJOIN, policy=Policy(canary=True)), canary=True)
     one = with_row(one, SubStep.CLUSTER_REJOIN, progress=asked.as_progress())
     one = replace(one, seen=Reading(one.now, GREEN, (loaded(ONE, 9, "3.4.0"), loaded(TWO, 61), loaded(THREE, 58))))
+    one = replace(one, snapshots=LastSnapshots(4, (), "books", one.now - timedelta(hours=5)))
     print_cluster(status_of(one, THREE), everything=False)
     assert _STYLE.sub("", capsys.readouterr().out) == snapshot
 
@@ -106,17 +108,18 @@ def test_short_answers_say_what_is_true_now_and_never_urge_to_remove_a_window(bo
 
     closed = f"{datetime.now(UTC) + timedelta(days=3):%a} 01:00-02:00 UTC"
     begun = said("upgrade", "books", *TO, "--window", closed)
-    assert re.match(r"◷ books will start automatically on \w+ at TIME.\n  Waiting for its maintenance window", begun)
-    assert "will start automatically" in said("task", "show", "books")
-    assert said("task", "list", "books").splitlines()[1].split()[1:4] == ["upgrade", "to", "3.4.0"]
+    unattended = "No process is running the upgrade of books.\n"
+    assert re.match(rf"◆ {unattended}  No node has been changed. Its maintenance window opens on \w+", begun)
+    assert said("task", "show", "books").startswith(f"◆ {unattended}")
+    assert said("task", "list", "books").splitlines()[-1].split()[1:4] == ["upgrade", "to", "3.4.0"]
     paused = said("task", "pause", "books").splitlines()
     assert paused[0] == "◆ books is paused before its first node until you resume it."
     assert paused[2:] == ["Resume:", "  shardlift task resume books"]
-    assert said("task", "resume", "books").startswith("◷ Resumed. books will start automatically")
+    assert said("task", "resume", "books").startswith(f"◆ Resumed. {unattended}")
     assert said("task", "policy", "books", "--no-windows").startswith(
         "✓ The task uses this policy starting with the next"
     )
-    assert said("task", "abort", "books").startswith("▶ books: aborting the upgrade at the next safe point")
+    assert "The abort takes effect only while" in " ".join(said("task", "abort", "books").split())
 
 
 def test_a_task_of_an_older_server_is_still_shown(books, fast_home) -> None:

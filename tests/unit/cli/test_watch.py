@@ -81,9 +81,9 @@ def test_the_view_has_the_sentence_each_node_and_the_cluster(snapshot) -> None:
 def test_many_nodes_are_counted_and_the_view_is_never_taller_than_the_terminal() -> None:
     view = TaskView(followed(40 * STEPS + 1, nodes=100, at_once=30))
     lines = drawn(view, rows=13)
-    assert {"  ✓ 40 nodes done", "  @ books-ess-esn-41-1  Safety check (1 of 12)", "  · 30 nodes to go"} <= set(lines)
+    assert {"  ✓ 40 nodes done", "  @ books-ess-esn-41-1  Safety check (2 of 13)", "  · 30 nodes to go"} <= set(lines)
     more = re.fullmatch(r"  ▶ (\d+) more in progress", lines[-5])
-    assert int(more[1]) + sum(" of 12)" in line for line in lines) == 30
+    assert int(more[1]) + sum(" of 13)" in line for line in lines) == 30
     assert all(len(drawn(view, rows)) < rows for rows in (12, 24, 50))
     assert "".join(drawn(view, encoding="ascii")).isascii()
 
@@ -279,7 +279,8 @@ def test_watching_a_path_again_goes_on_once_its_obstacle_is_gone(shardlift) -> N
     shape = ("--driver", "sim", "--image", "opensearch:1.3.20", "--data", "1MiB", "--indices", "1", "--speed", "5000")
     assert shardlift("cluster", "create", "maps", *shape)[0] == 0
     code, _, err = shardlift("upgrade", "maps", "--to", "3.4.0", "--yes", "--watch")
-    assert (code, "warning" in err, "  shardlift reindex maps --for opensearch:3.4.0\n" in err) == (1, False, True)
+    assert (code, err.count("warning"), "  shardlift reindex maps --for opensearch:3.4.0\n" in err) == (1, 1, True)
+    assert "warning: maps: There is no usable snapshot" in err
     assert shardlift("reindex", "maps", "--for", "3.4.0", "--yes")[0] == 0
     assert shardlift("route", "resume", "maps")[0] == 0
     code, _, err = shardlift("route", "watch", "maps")

@@ -11,7 +11,7 @@ import pytest
 import typer
 
 from shardlift.cli.commands import moves
-from shardlift.cli.display.layout import parts_to_copy
+from shardlift.cli.display.findings import parts_to_copy
 from shardlift.model import ClusterSettings, EngineKind, Finding, Severity, Strategy, TaskKind, Version
 from shardlift.planning.advice.changes import each_change
 from shardlift.planning.advice.remedies import remedy

@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from shardlift.cli.commands.docs import anchor, find, headings, pages
 from shardlift.cli.main import COMMANDS
+from shardlift.config.manual import anchor, find, headings, pages
 from shardlift.model import Gates, Strategy, SubStep, WaitAction, commands_for
 from shardlift.model.finding import NAMES_KNOWN
 from shardlift.planning.advice import blocked_copies

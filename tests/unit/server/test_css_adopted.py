@@ -129,13 +129,13 @@ async def test_shardlift_does_not_guess_a_repository(world, nodes, repositories,
 
 
 async def test_an_upgrade_is_not_planned_with_a_snapshot_that_cannot_begin(world: World, nodes: FakeCluster) -> None:
-    paths = world.service.upgrade_paths
-    request = UpgradeRequest(world.cluster.id, "elasticsearch:8.19.21", policy=Policy(by_hand=True))
+    upgrades = world.service.upgrades
+    request = UpgradeRequest(world.cluster.id, "elasticsearch:8.19.21", policy=Policy(by_hand=True), snapshot=True)
     with pytest.raises(RefusedError) as refused:
-        await paths.queue([request], snapshot=True)
+        await upgrades.queue([request])
     assert ["has no snapshot repository" in one.evidence for one in refused.value.findings] == [True]
     nodes.repositories = {"shardlift": []}
-    await paths.queue([request], snapshot=True)
+    await upgrades.queue([request])
     assert nodes.repositories == {"shardlift": []}, "it waits for its turn"
 
 

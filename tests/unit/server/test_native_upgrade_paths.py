@@ -51,6 +51,7 @@ async def test_an_upgrade_path_from_check_to_abort(fast_home: Path, via: list[st
 
         started = await call("POST", "", wish, 202)
         assert [(hop["to"], hop["status"]) for hop in started["hops"]] == [(way[0], "RUNNING"), (way[1], "WAITING")]
+        assert len(started.pop("snapshot_warnings")) == 1
         assert await call("GET") == started
         assert (await call("POST", "", wish, 409))["error"] == "busy"
         assert (await call("POST", "/resume"))["status"] == "RUNNING"

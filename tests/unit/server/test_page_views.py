@@ -6,6 +6,7 @@ import html
 import re
 from dataclasses import replace
 from datetime import timedelta
+from itertools import pairwise
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -35,6 +36,7 @@ from shardlift.server.web.views.cluster import compared, node_rows, with_cause
 from shardlift.server.web.views.markup import drawn, rich
 from shardlift.server.web.views.nodes import own_numbers, picture
 from shardlift.server.web.views.overview import overview
+from shardlift.server.web.views.plots import Axis
 from shardlift.summary import wording
 from shardlift.summary.data import AuditRecord, State
 from shardlift.summary.facts import must_act, users
@@ -304,3 +306,20 @@ def test_a_patch_leads_from_any_page_to_any_other(old: list[str], new: list[str]
     made = [line for one in patch(old, new) for line in ([one] if isinstance(one, str) else old[one[0] : sum(one)])]
     assert made == new
     assert not any(isinstance(one, str) and one in old for one in patch(old, new))
+
+
+def test_a_long_wait_does_not_squeeze_the_work_on_the_timeline() -> None:
+    begin, day_s = START.timestamp(), 86_400
+    work = [(begin, begin + 300), (begin + 2 * day_s, begin + 2 * day_s + 600)]
+    axis = Axis.over(begin, work[-1][1], work=work)
+    assert sum(axis.share(last) - axis.share(first) for first, last in work) > 0.75
+    places = [float(tick.x.removesuffix("%")) for tick in axis.ticks]
+    assert all(later - earlier > 8 for earlier, later in pairwise(places))
+    assert Axis.over(begin, begin + 900, work=[(begin, begin + 300), (begin + 600, begin + 900)]).gaps == ()
+
+
+def test_the_abort_dialog_does_not_count_a_failed_node_as_unchanged() -> None:
+    one = with_row(standing(STEPS + SubStep.NODE_START), STEPS + SubStep.NODE_START, status=StepStatus.FAILED)
+    seen = Reading(one.now, GREEN, (member(ONE, version="3.4.0"), member(THREE)))
+    failed = replace(one, task=replace(one.task, status=TaskStatus.FAILED), seen=seen)
+    assert "1 node runs 3.4.0, and 1 is unchanged" in choices(failed)[-1].text

@@ -17,7 +17,7 @@ pytestmark = pytest.mark.asyncio(loop_scope="session")
 async def test_a_click_rejects_the_canary_and_ends_the_group(world: World) -> None:
     service, later = world.service, await add_cluster(world.api, world.mine, "later", "a")
     clusters, browser = (world.cluster, later), await with_token(world.api, world.mine.token)
-    await service.upgrade_paths.queue([UpgradeRequest(one.id, NEW, policy=Policy(canary=True)) for one in clusters])
+    await service.upgrades.queue([UpgradeRequest(one.id, NEW, policy=Policy(canary=True)) for one in clusters])
     runner = service.runner(mine={one.id for one in clusters}.__contains__)
     await runner.finish()
     (task,) = (await service.tasks(world.cluster.id)).items
@@ -28,7 +28,7 @@ async def test_a_click_rejects_the_canary_and_ends_the_group(world: World) -> No
         assert task.status is TaskStatus.RUNNING, task.fail_message
         task = await service.wait_task(task.id, task.revision, 60)
     page = (await browser.get(f"/tasks/{task.id}")).text
-    assert [f'action="/tasks/{task.id}/do/{verb}"' in page for verb in ("approve", "reject")] == [True, True]
+    assert (f'href="/tasks/{task.id}/approve"' in page, f'action="/tasks/{task.id}/do/reject"' in page) == (True, True)
     answer = await browser.press(f"/tasks/{task.id}/do/reject")
     await working
     await runner.finish()

@@ -13,7 +13,7 @@ import pytest
 from shardlift.config.settings import Settings
 from shardlift.errors import BusyError, NotFoundError, UsageError
 from shardlift.model import REBALANCE, Access, NewHost, Policy, SnapshotSettings, TaskStatus
-from shardlift.model.requests import MigrateRequest, ReplaceRequest, UpgradeRequest
+from shardlift.model.requests import MigrateRequest, ReplaceRequest, UpgradeKind, UpgradeRequest
 from shardlift.server.backends import open_home_service
 from shardlift.store.encryption import Encryption
 from shardlift.store.hooks import access_of, seal_access
@@ -113,9 +113,7 @@ async def test_a_cluster_that_takes_a_name_inherits_nothing(start: Callable[...,
         await service.spare_hosts.add(old, "h8", "zone-b")
         await service.snapshots.configure(old, SnapshotSettings(enabled=True, automatic=True))
         await service.store.add_task(make_task(old, make_image("9.1.0"), id="t1", status=TaskStatus.FAILED))
-        await service.upgrade_paths.queue(
-            [UpgradeRequest(old.id, "elasticsearch:8.19.21", policy=Policy(by_hand=True))]
-        )
+        await service.upgrades.queue([UpgradeRequest(old.id, "elasticsearch:8.19.21", policy=Policy(by_hand=True))])
         with pytest.raises(BusyError, match="an upgrade path is running"):
             await service.adopt(project, "search", prod, replaces=True)
         await service.upgrade_paths.abort(old)
@@ -225,7 +223,7 @@ async def test_an_upgrade_over_several_hops_needs_somebody_on_the_hosts(
         project_id = (await service.create_project("p")).project_id
         known = (await service.adopt(project_id, "prod", Access((start().url,)))).cluster
         with pytest.raises(UsageError, match="has no access to the hosts of prod"):
-            await service.upgrade_paths.begin(known, UpgradeRequest(known.id, "elasticsearch:9.2.4"))
+            await service.upgrades.start(UpgradeRequest(known.id, "elasticsearch:9.2.4"), kind=UpgradeKind.PATH)
 
 
 async def test_nodes_of_an_adopted_cluster_move_to_its_spare_hosts(

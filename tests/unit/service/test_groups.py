@@ -91,7 +91,7 @@ async def test_a_group_stays_within_one_project(world: World) -> None:
     found = overview(await standings.of_clusters(world.service, clusters), {"group": "version"}, may_act=True)
     assert [len(group.members) for group in found.groups] == [1, 1]
     with pytest.raises(UsageError, match="different projects"):
-        await world.service.upgrade_paths.queue([UpgradeRequest(one.id, NEW) for one in clusters])
+        await world.service.upgrades.queue([UpgradeRequest(one.id, NEW) for one in clusters])
 
     body = {"clusters": ["books", other.cluster.id], "image": NEW}
     assert (await world.call("POST", "/api/v1/groups", body=body, token=True)).status_code == 404

@@ -21,7 +21,7 @@ from shardlift.model import (
     Window,
 )
 from shardlift.model.job import Job, JobKind, JobStatus
-from shardlift.model.requests import UpgradeRequest, upgrade_intent
+from shardlift.model.requests import RULE_FLAGS, UpgradeRequest, upgrade_intent
 from shardlift.model.time_series import Point, Served, TimeSeries
 from shardlift.store.jobs import JobJournal, JobStore
 from shardlift.store.journal import Journal, changes_of, held_settings
@@ -291,13 +291,23 @@ async def test_a_job_is_due_once_the_one_before_it_has_ended(lab: Lab) -> None:
 
 async def test_a_job_keeps_each_option_of_its_request(lab: Lab) -> None:
     policy = Policy(canary=True, windows=(Window.parse("mon 01:00-02:00"),), by_hand=True)
-    request = UpgradeRequest(lab.cluster.id, NEW.id, Strategy.DRAIN, "a", "cross", True, True, 2, policy, False, True)
-    assert all(getattr(request, one.name) != one.default for one in fields(request)), "give the new option a value"
-    jobs, job = JobStore(lab.service.store.database), new_job(lab, "r", request=request, snapshot=True, reindex=True)
+    options = {"agency": "a", "upgrade_type": "cross", "batch_size": 2, "policy": policy, "rehearse": False}
+    flags = dict.fromkeys((*RULE_FLAGS, "needs_batches", "snapshot", "reindex"), True)
+    request = UpgradeRequest(lab.cluster.id, NEW.id, Strategy.DRAIN, **options, **flags)
+    unset = [one.name for one in fields(request) if getattr(request, one.name) == one.default]
+    assert unset == ["via"], "give the new option a value; the job's images replace `via`"
+    jobs, job = JobStore(lab.service.store.database), new_job(lab, "r", request=request)
     await jobs.add(job)
     assert await jobs.get(job.id) == job
     intent = upgrade_intent(lab.cluster, request)
-    options = {one.name for one in fields(request)} - {"cluster_id", "image", "upgrade_type"}
+    options = {one.name for one in fields(request)} - {
+        "cluster_id",
+        "image",
+        "upgrade_type",
+        "via",
+        "snapshot",
+        "reindex",
+    }
     assert {name: getattr(intent, name) for name in options} == {name: getattr(request, name) for name in options}
 
 

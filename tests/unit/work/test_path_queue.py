@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -16,7 +17,7 @@ pytestmark = pytest.mark.asyncio(loop_scope="session")
 
 async def queued(world: World, *names: str) -> list[Cluster]:
     clusters = [world.cluster, *[await add_cluster(world.api, world.mine, name, "a") for name in names]]
-    await world.service.upgrade_paths.queue([UpgradeRequest(one.id, NEW) for one in clusters])
+    await world.service.upgrades.queue([UpgradeRequest(one.id, NEW) for one in clusters])
     return clusters
 
 
@@ -47,7 +48,7 @@ async def test_a_group_with_a_busy_cluster_does_not_begin_at_all(world: World) -
     other = await add_cluster(world.api, world.mine, "other", "a")
     await world.upgrade()
     with pytest.raises(BusyError):
-        await world.service.upgrade_paths.queue([UpgradeRequest(one.id, NEW) for one in (other, world.cluster)])
+        await world.service.upgrades.queue([UpgradeRequest(one.id, NEW) for one in (other, world.cluster)])
     assert await world.service.upgrade_paths.of_cluster(other) == ()
 
 
@@ -57,7 +58,7 @@ async def test_the_snapshot_waits_for_the_window(world: World) -> None:
         world.service.upgrade_paths,
         UpgradeRequest(world.cluster.id, NEW, policy=Policy(windows=(window,))),
     )
-    await paths.queue([request], snapshot=True)
+    await world.service.upgrades.queue([replace(request, snapshot=True)])
     await world.service.runner(mine=world.cluster.id.__eq__).finish()
     path = await paths.newest(world.cluster)
     assert (path.begun, await world.service.snapshots.list(world.cluster)) == (0, ())

@@ -17,22 +17,22 @@ from shardlift.text.remedy import list_findings
 def of_known(client: Client, ref: str, found: Document, path: Document | None) -> Document:
     """Return the check of a cluster that Shardlift knows, with what `write_report` needs. `path`: its upgrade path."""
     cluster = client.get("clusters", ref, states=False)
-    return found | {
+    return with_path(found, path) | {
         "cluster": cluster["name"],
         "running": [f"{cluster['engine']}:{cluster['version']}"],
         "target": client.get("images", found["image_id"])["reference"],
         "nodes": len(cluster["nodes"]),
-        "summary": (path or found).get("summary"),
-        # The findings and the plan of the single upgrade are not those of the path.
-        **({} if path is None else _of_path(path)),
         "refused": [],
-        "path": path,
     }
 
 
-def _of_path(path: Document) -> Document:
+def with_path(found: Document, path: Document | None) -> Document:
+    """Return the check with the verdict, the findings and the plan of its upgrade path, if it has one."""
+    if path is None:
+        return {"summary": None} | found | {"path": None}
     findings = [one for hop in path["hops"] for one in list_findings(hop)]
-    return {"ok": path["ok"], "findings": findings, "forecast": path["hops"][0].get("forecast")}
+    of_path = {"ok": path["ok"], "findings": findings, "forecast": path["hops"][0].get("forecast")}
+    return found | of_path | {"summary": path.get("summary"), "path": path}
 
 
 def facts(report: Document) -> dict[str, str]:

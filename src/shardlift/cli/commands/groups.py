@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import io
 from collections.abc import Sequence
-from contextlib import redirect_stdout
+from dataclasses import replace
 from typing import Annotated
 
 import typer
@@ -12,12 +11,14 @@ import typer
 from shardlift.cli.connection.client import Client, Document
 from shardlift.cli.connection.session import Session, next_step
 from shardlift.cli.display.layout import Sheet
-from shardlift.cli.display.output import INTERRUPTED, print_json, print_warnings, say, stdout
+from shardlift.cli.display.outcome import Outcome
+from shardlift.cli.display.output import print_snapshot_warnings, print_warnings, say, stdout
 from shardlift.cli.display.questions import at_terminal
 from shardlift.cli.display.summary import add_summary
-from shardlift.cli.display.watch import watch_upgrade_path
+from shardlift.cli.display.watch_cluster import follow_members
+from shardlift.cli.display.watch_path import follow_upgrade_path, print_followed_path
 from shardlift.cli.options.completion import cluster_names
-from shardlift.errors import NotFoundError, RefusedError, UsageError
+from shardlift.errors import RefusedError
 from shardlift.model import UpgradePathStatus
 from shardlift.summary.rebuilds import describe_missing_snapshots
 from shardlift.text.printed import command
@@ -38,28 +39,26 @@ SnapshotFirst = Annotated[
 
 
 def upgrade_group(
-    session: Session, refs: Sequence[str], body: Document, *, commands: bool, yes: bool, watch: bool, as_json: bool
-) -> int:
-    """Check all clusters, and begin their upgrades. Return the exit code. `body`: that of a single upgrade.
+    session: Session, refs: Sequence[str], body: Document, *, yes: bool, watch: bool, as_json: bool
+) -> Outcome:
+    """Check all clusters, and start their upgrades. `body`: that of a single upgrade.
 
     Even one cluster goes to `groups`: an older server would take `snapshot` elsewhere as an unknown key, and ignore it.
     """
-    if commands:
-        raise UsageError(
-            "--commands prints the upgrade of one cluster, without a snapshot",
-            remedy="specify one cluster, and omit --snapshot",
-        )
     client, body = session.client(), body | {"clusters": list(refs)}
     say(f"checking {some(refs)} ...")
     if not yes and _has_hops(client, body):
-        _ask(client.post("groups", "checks", body=body), reindex=body["reindex"], as_json=as_json)
+        preview = client.post("groups", "checks", body=body | {"rehearse": None})
+        _ask(preview, reindex=body["reindex"], as_json=as_json)
     group = client.post("groups", body=body)
+    print_snapshot_warnings(group)
     if watch:
         return _watch_group(session, group, refs[-1], as_json=as_json)  # each task prints its warnings
     print_warnings(group, refs[0] if len(refs) == 1 else "")
-    _print_begun(group, as_json=as_json)
+    if not as_json:
+        _print(group)
     say(next_step(session, command("shardlift route watch {}", refs[-1])))
-    return 0
+    return Outcome(0, group if len(refs) > 1 else group["clusters"][0]["route"])
 
 
 def _has_hops(client: Client, body: Document) -> bool:
@@ -95,73 +94,23 @@ def _ask(found: Document, *, reindex: bool, as_json: bool) -> None:
         )
 
 
-def watch_in_turn(session: Session, ref: str, *, as_json: bool) -> int:
-    """Follow the upgrade path of a cluster, and first those that it waits for. Return the exit code of the last one.
-
-    Without a server, nobody else would run them.
-    """
+def _watch_group(session: Session, group: Document, last: str, *, as_json: bool) -> Outcome:
+    """For one cluster, the document is its upgrade path, as after `route watch`."""
     client = session.client()
-    path = client.get("clusters", ref, "route")
-    if path["status"] == UpgradePathStatus.RUNNING and not path["hop"] and path.get("group_id"):
-        members = client.get("groups", path["group_id"])["clusters"]
-        before = members[: [one["cluster_id"] for one in members].index(path["cluster_id"])]
-        if code := _follow(session, before, ref, as_json=as_json):
-            if as_json and code != INTERRUPTED:
-                print_json(client.get("clusters", ref, "route"))
-            return code
-    return watch_upgrade_path(session, ref, as_json=as_json)
-
-
-def _watch_group(session: Session, group: Document, last: str, *, as_json: bool) -> int:
     if len(group["clusters"]) == 1:
-        return watch_upgrade_path(session, last, as_json=as_json, is_new=True)
-    if _follow(session, group["clusters"], last, as_json=as_json) == INTERRUPTED:
-        return INTERRUPTED
-    group = session.client().get("groups", group["group_id"])
-    _print_begun(group, as_json=as_json)
-    return 0 if group["status"] == UpgradePathStatus.SUCCESS else 1
-
-
-def _follow(session: Session, members: Sequence[Document], last: str, *, as_json: bool) -> int:
-    """Follow each path that still runs. Return 0 once all have ended, well or not, and else the exit code.
-
-    After an abort it goes on, because each later path ends only when a runner looks at it.
-    """
-    client = session.client()
-    for one in members:
-        if not _runs(client, one):
-            continue
-        with redirect_stdout(io.StringIO()):  # stdout gets only the result of the whole command
-            code = watch_upgrade_path(session, _ref(client, one), as_json=as_json, is_new=not one["route"]["hop"])
-        if code == INTERRUPTED or _runs(client, one):
-            if last not in {one["name"], one["cluster_id"]}:
-                say(f"to follow the whole group, run `{command('shardlift route watch {}', last)}`")
-            return code
-    return 0
-
-
-def _runs(client: Client, member: Document) -> bool:
-    """Return whether its path runs, or the task of its aborted path, which may have a node to bring back."""
-    path = client.get("clusters", member["cluster_id"], "route")
-    runs = any(one["status"] == UpgradePathStatus.RUNNING for one in (path, *path["hops"]))
-    return runs and path["route_id"] == member["route"]["route_id"]
-
-
-def _ref(client: Client, member: Document) -> str:
-    """Return the cluster's name for printed commands, or its id if another project has the same name."""
-    try:
-        client.get("clusters", member["name"], states=False)
-    except NotFoundError:
-        return str(member["cluster_id"])
-    return str(member["name"])
-
-
-def _print_begun(group: Document, *, as_json: bool) -> None:
-    """Print the group. For one cluster, the document is its upgrade path, as after `route watch`."""
-    if as_json:
-        print_json(group if len(group["clusters"]) > 1 else group["clusters"][0]["route"])
-    else:
+        outcome = follow_upgrade_path(session, last, may_ask=not as_json, is_new=True)
+        if not as_json:
+            print_followed_path(client, outcome)
+        return outcome
+    unfinished = follow_members(session, group["clusters"], last, may_ask=not as_json)
+    if unfinished is not None and unfinished.document is None:
+        return unfinished
+    group = client.get("groups", group["group_id"])
+    if not as_json:
         _print(group)
+    if unfinished is not None and unfinished.left_early:
+        return replace(unfinished, document=group)
+    return Outcome(0 if group["status"] == UpgradePathStatus.SUCCESS else 1, group)
 
 
 def _print(group: Document) -> None:

@@ -9,7 +9,7 @@ from typing import Annotated
 
 import typer
 
-from shardlift.cli.commands.tasks import Watch, begin_or_watch
+from shardlift.cli.commands.tasks import begin_or_watch
 from shardlift.cli.connection.client import Client
 from shardlift.cli.connection.session import client_of, session_of
 from shardlift.cli.display.activities import post_watched
@@ -26,6 +26,7 @@ from shardlift.cli.options.common import (
     policy_body,
     types_of,
 )
+from shardlift.cli.options.watching import Timeout, Until, Watch
 from shardlift.errors import RefusedError, ShardliftError, UsageError
 from shardlift.model.finding import NAMES_KNOWN
 from shardlift.model.values import listed
@@ -49,6 +50,8 @@ def migrate(
     host_command: HostCommand = None,
     check: DryRun = False,
     watch: Watch = False,
+    _until: Until = None,
+    _timeout: Timeout = None,
     _: Verbose = False,
     as_json: AsJson = False,
 ) -> None:
@@ -86,6 +89,8 @@ def replace(
     host_command: HostCommand = None,
     check: DryRun = False,
     watch: Watch = False,
+    _until: Until = None,
+    _timeout: Timeout = None,
     _: Verbose = False,
     as_json: AsJson = False,
 ) -> None:
@@ -125,6 +130,8 @@ def restart(
     host_command: HostCommand = None,
     check: DryRun = False,
     watch: Watch = False,
+    _until: Until = None,
+    _timeout: Timeout = None,
     _: Verbose = False,
     as_json: AsJson = False,
 ) -> None:

@@ -16,6 +16,7 @@ from shardlift.cli.display.output import INTERRUPTED, AsJson, print_json, print_
 from shardlift.cli.display.questions import require_name, require_terminal
 from shardlift.cli.display.restores import followed, print_outcome, print_standings
 from shardlift.cli.options.common import ClusterRef
+from shardlift.cli.options.completion import snapshot_names
 from shardlift.errors import EngineError, NotFoundError, ShardliftError, UsageError
 from shardlift.model import SnapshotState
 from shardlift.model.snapshot import VerificationStatus
@@ -24,6 +25,8 @@ from shardlift.text.printed import command, named
 from shardlift.text.readable import counted, moment
 
 app = typer.Typer(no_args_is_help=True)
+
+SnapshotRef = Annotated[str, typer.Argument(help="Snapshot name or ID.", autocompletion=snapshot_names)]
 
 _LOOK_S = 1.0
 _ENDS = {"ok": "SUCCESS", "trouble": "FAILED"}
@@ -80,9 +83,12 @@ def list_(context: typer.Context, cluster: ClusterRef, as_json: AsJson = False) 
     if as_json:
         print_json(found | {"restores": restores})
         return
-    rows = [(one["name"], moment(one["started_at"]), len(one["indices"]), _state(one)) for one in found["snapshots"]]
+    rows = [
+        (one["name"], moment(one["started_at"]), one.get("version"), len(one["indices"]), _state(one))
+        for one in found["snapshots"]
+    ]
     empty = f"no snapshots yet; take one with `{command('shardlift snapshot create {}', cluster)}`"
-    print_table(["NAME", "STARTED", "INDICES", "STATE"], rows, empty=empty, drop=("INDICES",))
+    print_table(["NAME", "STARTED", "VERSION", "INDICES", "STATE"], rows, empty=empty, drop=("INDICES",))
     print_standings(cluster, restores or [])
 
 
@@ -90,7 +96,7 @@ def list_(context: typer.Context, cluster: ClusterRef, as_json: AsJson = False) 
 def restore(
     context: typer.Context,
     cluster: ClusterRef,
-    snapshot: Annotated[str, typer.Argument(help="Snapshot name or ID.")],
+    snapshot: SnapshotRef,
     *,
     into: Annotated[str, typer.Option(help="A different cluster in the project that has the same repository.")] = "",
     indices: Annotated[str, typer.Option(help="Indices and data streams, such as '*,-logs-*'. Defaults to all.")] = "",
@@ -148,7 +154,7 @@ def restore(
 def delete(
     context: typer.Context,
     cluster: ClusterRef,
-    snapshot: Annotated[str, typer.Argument(help="Snapshot name or ID.")],
+    snapshot: SnapshotRef,
     as_json: AsJson = False,
 ) -> None:
     """Delete a snapshot. If it is still running, stop it first."""

@@ -8,7 +8,7 @@ import typer
 
 from shardlift.cli.connection.session import next_step, session_of
 from shardlift.cli.display.output import AsJson, print_json, say
-from shardlift.cli.display.status import print_all, print_cluster, say_who_works
+from shardlift.cli.display.status import print_all, print_cluster
 from shardlift.cli.options.completion import cluster_names
 from shardlift.text.printed import command
 
@@ -35,9 +35,7 @@ def status(
         print_json(found)
     elif cluster is None:
         print_all(found)
-        for one in (one for one in found["clusters"] if one["now"]["away_nodes"] and not session.served()):
+        for one in (one for one in found["clusters"] if one["now"].get("interrupted")):
             say(next_step(session, command("shardlift task watch {}", one["name"])))
     else:
         print_cluster(found, everything=everything)
-        if found["task_id"] and found["summary"]["state"] in {"running", "waiting"}:
-            say_who_works(session, found)

@@ -14,13 +14,16 @@ from shardlift.cli.connection.client import Client, Document
 from shardlift.cli.connection.session import Session, client_of, next_step, session_of
 from shardlift.cli.display.layout import Sheet
 from shardlift.cli.display.naming import by_name
-from shardlift.cli.display.output import INTERRUPTED, AsJson, print_json, say, stdout
+from shardlift.cli.display.outcome import Outcome
+from shardlift.cli.display.output import AsJson, print_json, say, stdout
 from shardlift.cli.display.status import say_who_works
 from shardlift.cli.display.summary import add_next_steps, fields_of
 from shardlift.cli.display.task import add_answer, policy_words, print_task, print_tasks
-from shardlift.cli.display.watch import watch_task
+from shardlift.cli.display.watch import find_upgrade_path, follow_task
+from shardlift.cli.display.watch_cluster import describe_pending, follow_current_task, follow_started_task, supersedes
 from shardlift.cli.options.common import ClusterRef, Gate, Verbose, Window, gates_of, windows_of
 from shardlift.cli.options.completion import cluster_names
+from shardlift.cli.options.watching import Timeout, Until, Watch
 from shardlift.errors import NotFoundError, ShardliftError, UsageError
 from shardlift.model import TaskStatus, UpgradePathStatus
 from shardlift.text.printed import command
@@ -33,7 +36,6 @@ TaskId = Annotated[
         help="A cluster name, for its current task; or a task ID or its prefix.", autocompletion=cluster_names
     ),
 ]
-Watch = Annotated[bool, typer.Option("--watch", help="Show progress until the task ends.")]
 
 
 @app.command("list")
@@ -49,6 +51,8 @@ def list_(
     if as_json:
         print_json(page)
         return
+    for task in (one for one in page["tasks"] if one.get("interrupted")):
+        add_answer(Sheet(stdout()), task, _status_of(client, task)).print()
     print_tasks(page["tasks"], {image["image_id"]: image["version"] for image in client.get("images")["images"]})
     for task in filter(_in_work, page["tasks"]):
         say_who_works(session_of(context), task)
@@ -67,14 +71,24 @@ def show(
 ) -> None:
     """Show a task's status: one line per node, and the sub-steps of the running or failed node."""
     client = client_of(context)
-    found = client.get("tasks", task, summary=as_json)
+    path = find_upgrade_path(client, task)
+    try:
+        found = client.get("tasks", task, summary=as_json)
+    except NotFoundError as error:
+        if path is not None and supersedes(path, None):
+            error.remedy = describe_pending(path, task)
+        raise
+    later = path if path is not None and supersedes(path, found) else None
     status = found if as_json else _status_of(client, found)
     if as_json:
-        print_json(found)
+        is_pending = later is not None and later["status"] == UpgradePathStatus.RUNNING
+        print_json(found | {"pending_upgrade": later if is_pending else None})
     else:
+        if later is not None:
+            Sheet(stdout()).text(describe_pending(later, task), style="bold").text("The previous task:").print()
         print_task(found, status, verbose=verbose)
-    if _in_work(found):
-        say_who_works(session_of(context), found if as_json else status)
+    if _in_work(found) and (as_json or not status.get("interrupted")):
+        say_who_works(session_of(context), status)
 
 
 def _in_work(task: Document) -> bool:
@@ -91,9 +105,20 @@ def _status_of(client: Client, task: Document) -> Document:
 
 
 @app.command("watch")
-def watch(context: typer.Context, task: TaskId, _: Verbose = False, as_json: AsJson = False) -> None:
-    """Follow a task until it ends. Exits with code 0 only if it succeeds."""
-    raise typer.Exit(watch_task(session_of(context), task, as_json=as_json))
+def watch(
+    context: typer.Context,
+    task: TaskId,
+    *,
+    _until: Until = None,
+    _timeout: Timeout = None,
+    _: Verbose = False,
+    as_json: AsJson = False,
+) -> None:
+    """Follow a task until it ends. Exits with code 0 only if it succeeds.
+
+    If the cluster has a pending upgrade, for example during its snapshot, this waits for that upgrade's next task.
+    """
+    raise typer.Exit(follow_current_task(session_of(context), task, may_ask=not as_json).report(as_json=as_json))
 
 
 @app.command("report")
@@ -115,7 +140,14 @@ def pause(context: typer.Context, task: TaskId, as_json: AsJson = False) -> None
 
 @app.command("resume")
 def resume(
-    context: typer.Context, task: TaskId, *, watch: Watch = False, _: Verbose = False, as_json: AsJson = False
+    context: typer.Context,
+    task: TaskId,
+    *,
+    watch: Watch = False,
+    _until: Until = None,
+    _timeout: Timeout = None,
+    _: Verbose = False,
+    as_json: AsJson = False,
 ) -> None:
     """Resume a paused task."""
     begun = client_of(context).post("tasks", task, "resume")
@@ -124,23 +156,40 @@ def resume(
 
 @app.command("approve")
 def approve(
-    context: typer.Context, task: TaskId, *, watch: Watch = False, _: Verbose = False, as_json: AsJson = False
+    context: typer.Context,
+    task: TaskId,
+    *,
+    watch: Watch = False,
+    _until: Until = None,
+    _timeout: Timeout = None,
+    _: Verbose = False,
+    as_json: AsJson = False,
 ) -> None:
-    """Approve the canary. It starts receiving shards, and the upgrade continues with the other nodes."""
+    """Approve the canary. It starts receiving shards, and the upgrade continues with the other nodes.
+
+    Approving an upgrade cannot be undone: afterwards, only a snapshot restores the old version. This does not prompt.
+    """
     begun = client_of(context).post("tasks", task, "approve")
     raise typer.Exit(begin_or_watch(session_of(context), begun, watch=watch, as_json=as_json, first="Approved."))
 
 
 @app.command("reject")
 def reject(
-    context: typer.Context, task: TaskId, *, watch: Watch = False, _: Verbose = False, as_json: AsJson = False
+    context: typer.Context,
+    task: TaskId,
+    *,
+    watch: Watch = False,
+    _until: Until = None,
+    _timeout: Timeout = None,
+    _: Verbose = False,
+    as_json: AsJson = False,
 ) -> None:
     """Reject the canary. It is reverted to its old version and rejoins empty, and the upgrade ends."""
     session, rejected = session_of(context), client_of(context).post("tasks", task, "reject")
     if watch:
-        raise typer.Exit(
-            watch_task(session, rejected["task_id"], as_json=as_json, since=rejected["revision"], undoing=True)
-        )
+        since = rejected["revision"]
+        outcome = follow_task(session, rejected["task_id"], may_ask=not as_json, since=since, undoing=True)
+        raise typer.Exit(outcome.report(as_json=as_json))
     _answer(session, rejected, as_json=as_json, first="Rejected.")
 
 
@@ -183,7 +232,14 @@ def policy(
 
 @app.command("retry")
 def retry(
-    context: typer.Context, task: TaskId, *, watch: Watch = False, _: Verbose = False, as_json: AsJson = False
+    context: typer.Context,
+    task: TaskId,
+    *,
+    watch: Watch = False,
+    _until: Until = None,
+    _timeout: Timeout = None,
+    _: Verbose = False,
+    as_json: AsJson = False,
 ) -> None:
     """Retry a failed task, starting at the failed sub-step."""
     begun = client_of(context).post("tasks", task, "retry")
@@ -192,17 +248,24 @@ def retry(
 
 @app.command("abort")
 def abort(
-    context: typer.Context, task: TaskId, *, watch: Watch = False, _: Verbose = False, as_json: AsJson = False
+    context: typer.Context,
+    task: TaskId,
+    *,
+    watch: Watch = False,
+    _until: Until = None,
+    _timeout: Timeout = None,
+    _: Verbose = False,
+    as_json: AsJson = False,
 ) -> None:
     """Abort a task at the next safe point, and restore all settings."""
     session, client = session_of(context), client_of(context)
     ending = client.post("tasks", task, "abort")
     task = ending["task_id"]
     if watch:
-        if watch_task(session, task, as_json=as_json) == INTERRUPTED:
-            raise typer.Exit(INTERRUPTED)
-    else:
-        _answer(session, ending, as_json=as_json, first="Aborted." if ending["status"] != TaskStatus.RUNNING else "")
+        outcome = follow_task(session, task, may_ask=not as_json)
+        code = outcome.report(as_json=as_json)
+        raise typer.Exit(code if outcome.left_early else 0)
+    _answer(session, ending, as_json=as_json, first="Aborted." if ending["status"] != TaskStatus.RUNNING else "")
 
 
 @app.command("rollback")
@@ -217,6 +280,8 @@ def rollback(
         bool, typer.Option("--rehearse/--no-rehearse", help="Test the old version in a sandbox first.")
     ] = True,
     watch: Watch = False,
+    _until: Until = None,
+    _timeout: Timeout = None,
     _: Verbose = False,
     as_json: AsJson = False,
 ) -> None:
@@ -234,25 +299,31 @@ def finalize(context: typer.Context, task: TaskId, as_json: AsJson = False) -> N
 def begin_or_watch(session: Session, task: Document, *, watch: bool, as_json: bool, first: str = "") -> int:
     """Say that the task has begun, or follow it to its end. Return the exit code. `first`: what let it continue."""
     if watch:
-        return watch_task(session, task["task_id"], as_json=as_json, since=task["revision"])
-    _answer(session, task, as_json=as_json, first=first, new=not first)
-    return 0
+        outcome = follow_started_task(session, task, may_ask=not as_json, since=task["revision"])
+    else:
+        outcome = show_started(session, task, as_json=as_json, first=first, new=not first)
+    return outcome.report(as_json=as_json)
 
 
-def _answer(
+def _answer(session: Session, task: Document, *, as_json: bool, first: str = "", hint: bool = True) -> None:
+    show_started(session, task, as_json=as_json, first=first, hint=hint).report(as_json=as_json)
+
+
+def show_started(
     session: Session, task: Document, *, as_json: bool, first: str = "", new: bool = False, hint: bool = True
-) -> None:
+) -> Outcome:
     """Say what is true now, and what happens next. A `new` task also says what it is, and its id."""
     status = task if as_json else _status_of(session.client(), task)
-    if as_json:
-        print_json(task)
-    else:
+    if not as_json:
         if not first and (status.get("summary") or {}).get("state") == "trouble":
             first = "Accepted."  # the sentence is about the trouble then, and not about the request
         sheet = add_answer(Sheet(stdout()), task, status, first)
         if new:
             what = fields_of(status.get("facts", ())).get("task")
             sheet.fields({"task": what, "policy": policy_words(task["policy"]), "id": task["task_id"]}, indent=2)
-        add_next_steps(sheet, status.get("summary"), status).print()
+        if not (hint and status.get("interrupted")):  # the hint has the same command
+            add_next_steps(sheet, status.get("summary"), status)
+        sheet.print()
     if hint and task["status"] == TaskStatus.RUNNING:
         say(next_step(session, by_name(command("shardlift task watch {}", task["task_id"]), status)))
+    return Outcome(0, task)

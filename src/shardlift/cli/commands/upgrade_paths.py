@@ -3,25 +3,29 @@
 from __future__ import annotations
 
 import shlex
+from collections.abc import Sequence
+from contextlib import suppress
 from typing import Annotated
 
 import typer
 
-from shardlift.cli.commands.groups import watch_in_turn
 from shardlift.cli.connection.client import Client, Document
 from shardlift.cli.connection.session import Session, client_of, next_step, session_of
 from shardlift.cli.display.activities import post_watched
 from shardlift.cli.display.check import check_sheet
 from shardlift.cli.display.operations import pull_for
-from shardlift.cli.display.output import AsJson, print_json, say
+from shardlift.cli.display.outcome import Outcome
+from shardlift.cli.display.output import AsJson, print_json, print_snapshot_warnings, say
 from shardlift.cli.display.questions import at_terminal
 from shardlift.cli.display.upgrade_path import print_upgrade_path
-from shardlift.cli.display.watch import watch_upgrade_path
+from shardlift.cli.display.watch_cluster import follow_in_turn
+from shardlift.cli.display.watch_path import follow_upgrade_path, print_followed_path
 from shardlift.cli.options.common import ClusterRef, Verbose
 from shardlift.errors import RefusedError
 from shardlift.model import Finding, TaskStatus
+from shardlift.model.requests import RULE_FLAGS, UpgradeKind, choose_upgrade_kind
 from shardlift.text.printed import command
-from shardlift.text.remedy import list_findings
+from shardlift.text.remedy import advise, list_findings
 
 app = typer.Typer(no_args_is_help=True)
 
@@ -47,7 +51,10 @@ def watch(context: typer.Context, cluster: ClusterRef, _: Verbose = False, as_js
 
     In a group, this first follows the preceding clusters.
     """
-    raise typer.Exit(watch_in_turn(session_of(context), cluster, as_json=as_json))
+    outcome = follow_in_turn(session_of(context), cluster, may_ask=not as_json)
+    if not as_json:
+        print_followed_path(client_of(context), outcome)
+    raise typer.Exit(outcome.report(as_json=as_json))
 
 
 @app.command("resume")
@@ -66,26 +73,27 @@ def abort(context: typer.Context, cluster: ClusterRef, as_json: AsJson = False) 
         say(next_step(session_of(context), command("shardlift route watch {}", cluster)))
 
 
-def upgrade_path_or_none(client: Client, ref: str, body: Document) -> Document | None:
-    """Return the upgrade path to offer. None if one upgrade is enough, or if no upgrade path leads to the target."""
-    if not body["via"] and client.get("clusters", ref, states=False, to=body["image"]).get("hops_needed") == 1:
-        return None
+def resolve_kind(client: Client, refs: Sequence[str], body: Document) -> UpgradeKind:
+    """Return how the service stores this upgrade. Each kind has its own route and its own response."""
+    hops = client.get("clusters", refs[0], states=False, to=body["image"]).get("hops_needed")
+    if hops is None:  # an older server
+        hops = 1
+        with suppress(RefusedError):
+            hops = len(client.post("clusters", refs[0], "route", "checks", body=body)["hops"])
+    return choose_upgrade_kind(clusters=len(refs), hops=hops, via=body["via"], snapshot=body["snapshot"])
+
+
+def check_path(client: Client, ref: str, body: Document) -> Document:
     say(f"looking for an upgrade path to {body['image']} ...")
-    try:
-        path = client.post("clusters", ref, "route", "checks", body=body)
-    except RefusedError:
-        if body["via"]:
-            raise
-        return None
-    return path if body["via"] or len(path["hops"]) > 1 else None  # an older server lacks `hops_needed`
+    return post_watched(client, ref, "route", "checks", body=body)
 
 
-def upgrade_by_path(
-    session: Session, ref: str, body: Document, report: Document, *, yes: bool, watch: bool, as_json: bool
-) -> int:
-    """Show the upgrade path, and run it once the person agrees. Return the exit code."""
+def upgrade_by_path(session: Session, ref: str, body: Document, *, yes: bool, watch: bool, as_json: bool) -> Outcome:
+    """Show the upgrade path, and start it once the operator agrees."""
+    client = session.client()
+    report = check_path(client, ref, body | {"rehearse": None})  # each hop is rehearsed when it starts
     if not as_json:
-        name = session.client().get("clusters", ref, states=False)["name"]
+        name = client.get("clusters", ref, states=False)["name"]
         check_sheet(report, name, reindex=body["reindex"]).print()
     hops = report["hops"]
     if not report["ok"]:
@@ -96,15 +104,19 @@ def upgrade_by_path(
             remedy="fix the blocking issues, then run the command again",
         )
     if not yes and not _approved(report, as_json=as_json):
-        return _how(ref, body, report, as_json=as_json)
-    client = session.client()
+        raise typer.Exit(_how(ref, body, report, as_json=as_json))
     pull_for(client, ref, hops[0]["image_id"])
     begun = post_watched(client, ref, "route", body=body)
+    print_snapshot_warnings(begun)
     if watch:
-        return watch_upgrade_path(session, ref, as_json=as_json, is_new=True)
-    print_upgrade_path(client, begun, as_json=as_json)
+        outcome = follow_upgrade_path(session, ref, may_ask=not as_json, is_new=True)
+        if not as_json:
+            print_followed_path(client, outcome)
+        return outcome
+    if not as_json:
+        print_upgrade_path(client, begun, as_json=False)
     say(next_step(session, command("shardlift route watch {}", ref)))
-    return 0
+    return Outcome(0, begun)
 
 
 def _approved(report: Document, *, as_json: bool) -> bool:
@@ -116,13 +128,13 @@ def _approved(report: Document, *, as_json: bool) -> bool:
 
 def _how(ref: str, body: Document, report: Document, *, as_json: bool) -> int:
     begin = upgrade_command(ref, body, "--yes")
-    remedy = f"to run them without a prompt, use `{begin}`"
+    remedy = advise("to run them without a prompt, use `{}`", begin)
     message = f"this requires an upgrade path of {len(report['hops'])} hops; nothing was started"
     if as_json:
         print_json({"error": RefusedError.code, "message": message, "remedy": remedy, "route": report})
     else:
         say(message)
-    say(f"remedy: {remedy}")
+    say("remedy: " + remedy)
     return RefusedError.exit_code
 
 
@@ -143,10 +155,7 @@ def upgrade_command(ref: str, body: Document, last: str) -> str:
         "--no-canary": policy["canary"] is False,
         "--no-rehearse": body["rehearse"] is False,
         "--by-hand": policy.get("by_hand"),
-        "--backup-check": body["backup_check"],
-        "--load-check": body["load_check"],
-        "--snapshot": body.get("snapshot"),
-        "--reindex": body.get("reindex"),
+        **{f"--{name.replace('_', '-')}": body.get(name) for name in (*RULE_FLAGS, "snapshot", "reindex")},
     }
     given = [(option, value) for option, value in valued if value]
     words = (*(f"{option} {{}}" for option, _ in given), *(flag for flag, on in flags.items() if on), last)

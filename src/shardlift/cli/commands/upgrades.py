@@ -2,36 +2,40 @@
 
 from __future__ import annotations
 
-import re
-import shlex
-from collections.abc import Mapping
+from collections.abc import Sequence
 from contextlib import suppress
+from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Annotated
-from urllib.parse import urlsplit
 
 import typer
 
 from shardlift.cli.commands.existing import of_known, write_report
 from shardlift.cli.commands.groups import Others, SnapshotFirst, upgrade_group
-from shardlift.cli.commands.tasks import Watch, begin_or_watch
+from shardlift.cli.commands.if_needed import upgrade_if_needed
+from shardlift.cli.commands.tasks import show_started
 from shardlift.cli.commands.upgrade_paths import (
     Reindex,
     Via,
     Yes,
+    check_path,
+    resolve_kind,
     upgrade_by_path,
     upgrade_command,
-    upgrade_path_or_none,
 )
+from shardlift.cli.commands.url_check import check_url
 from shardlift.cli.connection.client import Client, Document
-from shardlift.cli.connection.session import client_of, session_of
+from shardlift.cli.connection.session import Session, client_of, make_early_timeout, session_of
 from shardlift.cli.display.activities import post_watched
 from shardlift.cli.display.check import check_sheet
-from shardlift.cli.display.layout import Sheet
 from shardlift.cli.display.operations import pull_for
-from shardlift.cli.display.output import AsJson, print_json, print_warnings, stdout
+from shardlift.cli.display.outcome import Outcome, add_task_fields
+from shardlift.cli.display.output import AsJson, print_json, print_snapshot_warnings, print_warnings, say
+from shardlift.cli.display.runbook import print_runbook
+from shardlift.cli.display.watch import follow_task
 from shardlift.cli.options.common import ByHand, ClusterRef, Downtime, Gate, HostCommand, Verbose, Window, policy_body
-from shardlift.cli.options.completion import cluster_names
+from shardlift.cli.options.completion import cluster_names, target_versions
 from shardlift.cli.options.login import (
     ApiKeyFile,
     Ca,
@@ -43,14 +47,15 @@ from shardlift.cli.options.login import (
     User,
     access_of,
 )
+from shardlift.cli.options.watching import Timeout, Until, Watch
 from shardlift.errors import NotFoundError, RefusedError, ShardliftError, UsageError
 from shardlift.hosts.kinds import kind_of
 from shardlift.model import Policy, Strategy, Version
+from shardlift.model.requests import RULE_FLAGS, UpgradeKind
 from shardlift.planning.downtime_request import require_fitting
-from shardlift.text.printed import command, named
+from shardlift.text.printed import command
 from shardlift.text.readable import release_name
 
-Options = Mapping[str, object]
 ClusterOrUrl = Annotated[
     str, typer.Argument(help="Cluster name or ID, or the URL of any existing cluster.", autocompletion=cluster_names)
 ]
@@ -58,7 +63,9 @@ Report = Annotated[Path | None, typer.Option(help="Also write the result to this
 To = Annotated[
     str | None,
     typer.Option(
-        "--to", help="Target, such as 3.8 or opensearch:3.8.0. `check` defaults to the latest version within one hop."
+        "--to",
+        help="Target, such as 3.8 or opensearch:3.8.0. `check` defaults to the latest version within one hop.",
+        autocompletion=target_versions,
     ),
 ]
 How = Annotated[Strategy | None, typer.Option(help="Upgrade strategy. Defaults to the cluster's strategy.")]
@@ -87,6 +94,13 @@ Rehearse = Annotated[
 LoadCheck = Annotated[
     bool, typer.Option("--load-check", help="Refuse the upgrade while the nodes are under heavy load.")
 ]
+IfNeeded = Annotated[
+    bool,
+    typer.Option(
+        "--if-needed",
+        help="Succeed if all nodes run the target, attach to a running upgrade, and never repeat one that ended early.",
+    ),
+]
 
 
 def check(
@@ -96,8 +110,8 @@ def check(
     to: To = None,
     strategy: How = None,
     batch_size: BatchSize = 1,
-    backup_check: BackupCheck = False,
-    load_check: LoadCheck = False,
+    backup_check: BackupCheck = False,  # noqa: ARG001 - see `_build_body`
+    load_check: LoadCheck = False,  # noqa: ARG001
     canary: Canary = None,
     rehearse: Rehearse = None,
     gate: Gate = None,
@@ -124,8 +138,7 @@ def check(
     upgrade path that `upgrade` would offer.
     """
     client = client_of(context)
-    body: Document = {"strategy": strategy, "batch_size": batch_size, "backup_check": backup_check}
-    body |= {} if to is None else {"image": to}
+    body = _build_body(context, strategy, batch_size, via) | ({} if to is None else {"image": to})
     if ":" in cluster:  # no name has one, and people forget https://
         if rehearse:
             raise UsageError(
@@ -146,16 +159,21 @@ def check(
             cluster, user=user, password_file=password_file, api_key_file=api_key_file, token_file=token_file,
             client_cert=client_cert, ca=ca, fingerprint=fingerprint, insecure=insecure,
         )  # fmt: skip
-        asked = access | body | {"strategy": strategy or Strategy.AUTO} | ({"downtime": True} if downtime else {})
+        # This route rejects unknown fields, so an older server only sees those that have an effect.
+        asked = access | {
+            name: value for name, value in (body | {"canary": canary, "downtime": downtime}).items() if value
+        }
         login: dict[str, object] = {"--user": user, "--password-file": password_file, "--api-key-file": api_key_file}
         login |= {"--token-file": token_file, "--client-cert": client_cert}
         trust = {"--ca": ca, "--fingerprint": fingerprint, "--insecure": "" if insecure else None}
-        raise typer.Exit(_check_url(client, asked, report, (login, trust), as_json=as_json))
+        raise typer.Exit(check_url(client, asked, report, (login, trust), as_json=as_json))
     policy = policy_body(canary=canary, gate=gate, window=window, by_hand=False, host_command=None, downtime=downtime)
-    body |= {"via": via or [], "load_check": load_check, "rehearse": rehearse, "policy": policy}
-    body |= {"snapshot": snapshot}
+    body |= {"rehearse": rehearse, "policy": policy, "snapshot": snapshot}
     found = post_watched(client, cluster, "checks", body=_single_hop(body))
-    path = upgrade_path_or_none(client, cluster, body | {"image": to or found["image_id"]}) if to or via else None
+    whole = body | {"image": to or found["image_id"]}
+    has_path = (to or via) and resolve_kind(client, [cluster], whole | {"snapshot": False}) is UpgradeKind.PATH
+    path = check_path(client, cluster, whole) if has_path else None
+    found["ok"] = found["ok"] and (path is None or path["ok"])
     if as_json:
         print_json(found | {"route": path})
     else:
@@ -164,6 +182,12 @@ def check(
         write_report(of_known(client, cluster, found, path) | {"policy": policy}, report)
     if not found["ok"]:
         raise typer.Exit(RefusedError.exit_code)
+
+
+def _build_body(context: typer.Context, strategy: Strategy | None, batch_size: int, via: list[str] | None) -> Document:
+    """Return the part of the request that `check` and `upgrade` share. Each rule flag has the name of its parameter."""
+    flags = {name: context.params[name] for name in RULE_FLAGS}
+    return {"strategy": strategy, "batch_size": batch_size, "via": via or [], **flags}
 
 
 def _single_hop(body: Document) -> Document:
@@ -188,35 +212,6 @@ def _print_check(client: Client, ref: str, body: Document, found: Document, path
         lead = "Start the upgrade:" if state == "ok" else "Then start the upgrade:"
         sheet.blank().text("To upgrade with a full-cluster restart:" if not shown["ok"] else lead).command(start)
     sheet.print()
-
-
-def _check_url(
-    client: Client, body: Document, file: Path | None, options: tuple[Options, Options], *, as_json: bool
-) -> int:
-    found = client.post("checks", body=body)
-    if as_json:
-        print_json(found)
-    else:
-        sheet = check_sheet(found, found["cluster"])
-        if found.get("adopt_with"):
-            _suggest_adoption(sheet, found, body["urls"][0], *options)
-        sheet.print()
-    if file is not None:
-        write_report(found, file)
-    return 0 if found["ok"] else RefusedError.exit_code
-
-
-def _suggest_adoption(sheet: Sheet, found: Document, url: str, login: Options, trust: Options) -> None:
-    """Add the command that adopts containers or local nodes, with the same credentials."""
-    name = re.sub(r"^[^A-Za-z]+|[^A-Za-z0-9._-]", "", found["cluster"])[:32] or "cluster"
-    words: list[object] = [url, "--here"]
-    lead, options = "The nodes run on this machine.", {**login, **trust}
-    if found["adopt_with"] == "compose":
-        lead, options = "The nodes run in containers.", {**login}
-        words = ["--compose", "DIRECTORY", *([] if found["is_local"] else ["--ssh", f"USER@{urlsplit(url).hostname}"])]
-    words += [word for option, value in options.items() if value is not None for word in (option, value) if word]
-    sheet.blank().text(f"{lead} To get a rehearsal and a rollback, adopt the cluster:")
-    sheet.command(command("shardlift cluster adopt {}", name) + "".join(f" {shlex.quote(str(word))}" for word in words))
 
 
 def _no_target(client: Client, ref: str) -> UsageError:
@@ -245,8 +240,8 @@ def upgrade(
     to: To = None,
     strategy: How = None,
     batch_size: BatchSize = 1,
-    backup_check: BackupCheck = False,
-    load_check: LoadCheck = False,
+    backup_check: BackupCheck = False,  # noqa: ARG001 - see `_build_body`
+    load_check: LoadCheck = False,  # noqa: ARG001
     canary: Canary = None,
     rehearse: Rehearse = None,
     gate: Gate = None,
@@ -258,8 +253,11 @@ def upgrade(
     reindex: Reindex = False,
     snapshot: SnapshotFirst = False,
     commands: Commands = False,
+    if_needed: IfNeeded = False,
     yes: Yes = False,
     watch: Watch = False,
+    _until: Until = None,
+    _timeout: Timeout = None,
     _: Verbose = False,
     as_json: AsJson = False,
 ) -> None:
@@ -281,39 +279,59 @@ def upgrade(
     policy = policy_body(
         canary=canary, gate=gate, window=window, by_hand=by_hand, host_command=host_command, downtime=downtime
     )
-    body: Document = {"image": to, "strategy": strategy, "batch_size": batch_size, "backup_check": backup_check}
-    body |= {"via": via or [], "load_check": load_check, "rehearse": rehearse, "policy": policy, "reindex": reindex}
-    if others or snapshot:
-        refs, body = [cluster, *(others or ())], body | {"snapshot": snapshot}
-        raise typer.Exit(upgrade_group(session, refs, body, commands=commands, yes=yes, watch=watch, as_json=as_json))
+    body = _build_body(context, strategy, batch_size, via)
+    body |= {"image": to, "rehearse": rehearse, "policy": policy, "reindex": reindex, "snapshot": snapshot}
+    refs = [cluster, *(others or ())]
     if commands:
+        if others or snapshot or via or if_needed:
+            raise UsageError(
+                "--commands prints one hop of one cluster, without a snapshot",
+                remedy="specify one cluster, and omit --snapshot, --via and --if-needed",
+            )
+        _note_single_hop(body)
         print_runbook(client.post("clusters", cluster, "runbook", body=_single_hop(body)), as_json=as_json)
         return
-    path = upgrade_path_or_none(client, cluster, body)
-    if path is not None:
-        raise typer.Exit(upgrade_by_path(session, cluster, body, path, yes=yes, watch=watch, as_json=as_json))
-    pull_for(client, cluster, to)
-    task = post_watched(client, cluster, "upgrade", body=_single_hop(body))
-    print_warnings(task, cluster)
-    raise typer.Exit(begin_or_watch(session, task, watch=watch, as_json=as_json))
+    start = partial(_start, session, body, yes=yes, watch=watch, as_json=as_json)
+    try:
+        outcome = (
+            upgrade_if_needed(session, refs, to, start, watch=watch, as_json=as_json) if if_needed else start(refs)
+        )
+    except KeyboardInterrupt:
+        if not session.deadline.has_expired:
+            raise
+        error = make_early_timeout(session)
+        say(error.explanation)
+        outcome = Outcome(error.exit_code, {}, left_early=True, error=error.as_dict())
+    if as_json and outcome.document is not None:
+        document = add_task_fields(outcome.document, _find_current_task(client, outcome.document))
+        outcome = replace(outcome, document={"changed": True} | document)
+    raise typer.Exit(outcome.report(as_json=as_json))
 
 
-def print_runbook(found: Document, *, as_json: bool) -> None:
-    """Print requests and commands, for a change request or for a person. Each node has its own heading."""
-    if as_json:
-        print_json(found)
-        return
-    sheet, heading = Sheet(stdout(), prose=True), None
-    for action in found["actions"]:
-        if action["node"] != heading:
-            after = "Before the first node" if heading is None else "After the last node"
-            sheet.blank().text(f"## {named(action['node']) if action['node'] else after}", style="bold").blank()
-            heading = action["node"]
-        where = named(action["where"]) if action["where"] == action["node"] else action["where"]
-        if sheet.console.is_terminal and not action.get("in_words"):
-            sheet.text(f"- {where}:").command(action["command"], indent=4)
-        else:
-            sheet.text(f"- {where}: {action['command']}", hang=2)
-        if action["until"]:
-            sheet.text(f"until {action['until']}", indent=2)
-    sheet.print()
+def _start(session: Session, body: Document, refs: Sequence[str], *, yes: bool, watch: bool, as_json: bool) -> Outcome:
+    client, ref = session.client(), refs[0]
+    kind = resolve_kind(client, refs, body)
+    if kind is UpgradeKind.GROUP:
+        return upgrade_group(session, refs, body, yes=yes, watch=watch, as_json=as_json)
+    if kind is UpgradeKind.PATH:
+        return upgrade_by_path(session, ref, body, yes=yes, watch=watch, as_json=as_json)
+    _note_single_hop(body)
+    pull_for(client, ref, body["image"])
+    task = post_watched(client, ref, "upgrade", body=_single_hop(body))
+    print_warnings(task, ref)
+    print_snapshot_warnings(task)
+    if watch:
+        return follow_task(session, task["task_id"], may_ask=not as_json, since=task["revision"])
+    return show_started(session, task, as_json=as_json, new=True)
+
+
+def _note_single_hop(body: Document) -> None:
+    if body["reindex"]:
+        say("--reindex has no effect, because this upgrade has only one hop")
+
+
+def _find_current_task(client: Client, document: Document) -> Document | None:
+    """Return the newest task of an upgrade path or a group. None if it has none yet, or if the document is neither."""
+    paths = [member["route"] for member in document.get("clusters", ())] or [document]
+    task_ids = [hop["task_id"] for path in paths for hop in path.get("hops", ()) if hop["task_id"]]
+    return client.get("tasks", task_ids[-1]) if task_ids else None

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 import ssl
 import time
 from collections.abc import Callable, Mapping
@@ -15,6 +16,7 @@ from urllib.error import HTTPError, URLError
 from urllib.parse import quote, urlencode, urlsplit
 from urllib.request import BaseHandler, HTTPRedirectHandler, HTTPSHandler, ProxyHandler, Request, build_opener
 
+from shardlift.cli.connection.deadline import Deadline
 from shardlift.errors import ShardliftError, UsageError, error_of
 
 Document = dict[str, Any]
@@ -55,11 +57,14 @@ class Client:
     nothing.
     """
 
-    def __init__(self, application: Application) -> None:
+    def __init__(self, application: Application, deadline: Deadline | None = None) -> None:
         self._application = application
+        self._deadline = deadline or Deadline()
 
     def get(self, *path: str, **query: object) -> Document:
         """Return the document at `/api/v1/PATH`. A query of None is left out."""
+        if isinstance(wait_s := query.get("wait_s"), int) and wait_s:  # a long poll
+            query["wait_s"] = math.ceil(self._deadline.limit(wait_s))
         for pause_s in _PAUSES_S:
             try:
                 return self._send("GET", path, query, None)
@@ -72,7 +77,12 @@ class Client:
 
     def post_slow(self, *path: str, body: Mapping[str, object], meanwhile: Callable[[], None]) -> Document:
         """Post what may take minutes, and call `meanwhile` each second until the answer is there."""
-        return self._document(*self._application.send_slow(_address(path, {}), json.dumps(body).encode(), meanwhile))
+
+        def poll() -> None:
+            self._deadline.limit(MEANWHILE_S)
+            meanwhile()
+
+        return self._document(*self._application.send_slow(_address(path, {}), json.dumps(body).encode(), poll))
 
     def put(self, *path: str, body: Mapping[str, object]) -> Document:
         return self._send("PUT", path, {}, body)
@@ -96,7 +106,7 @@ class Client:
                 return items
 
     def sleep(self, seconds: float) -> None:
-        self._application.sleep(seconds)
+        self._application.sleep(self._deadline.limit(seconds))
 
     def _send(
         self, method: str, path: tuple[str, ...], query: Mapping[str, object], body: Mapping[str, object] | None

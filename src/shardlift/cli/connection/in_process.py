@@ -8,6 +8,7 @@ import socket
 import threading
 from collections.abc import Callable, Collection, Coroutine
 from contextlib import AsyncExitStack, suppress
+from dataclasses import replace
 from importlib import import_module
 from typing import Any, TypeVar
 from urllib.parse import unquote
@@ -15,6 +16,7 @@ from urllib.parse import unquote
 from starlette.routing import Match
 from starlette.types import Message, Scope
 
+from shardlift.cli.connection.attendance import CommandAttendance
 from shardlift.cli.connection.client import MEANWHILE_S
 from shardlift.cli.connection.home_server import own_server, user_name
 from shardlift.cli.display.output import say
@@ -47,6 +49,8 @@ class InProcess:
         try:
             self._service = self._run(self._open.enter_async_context(open_home_service(load_settings())))
             self._app = _OnDemand(self._service)
+            self._service.attendance = self._attendance = CommandAttendance(self._service)
+            self._open.callback(self._attendance.close)
         except BaseException:
             self.close()
             raise
@@ -92,8 +96,13 @@ class InProcess:
 
     def begin_work(self, cluster_id: str, kinds: Collection[JobKind]) -> None:
         """Run the cluster's tasks from now on, and its jobs of these kinds."""
+        self._attendance.announce(cluster_id)
         self._work = _Work(self._service, cluster_id, kinds)
         self._run(self._work.begin())
+
+    def stop_jobs(self) -> None:
+        if self._work is not None:
+            self._work.stop_jobs()
 
     def finish_work(self) -> None:
         """Restore what ended tasks have changed."""
@@ -105,6 +114,7 @@ class InProcess:
         if self._work is not None:
             self._run(self._work.stop())
             self._work = None
+            self._attendance.withdraw()
 
     def close(self) -> None:
         with suppress(KeyboardInterrupt):  # Ctrl-C a second time ends at once what is still open
@@ -170,6 +180,9 @@ class _Work:
         from shardlift.background.loops import Loops, running  # noqa: PLC0415 - slow to import, like the runner
 
         await self._loops.enter_async_context(running(self._service, self._runner, Loops.RUNNER))
+
+    def stop_jobs(self) -> None:
+        self._runner.jobs = self._runner.jobs and replace(self._runner.jobs, kinds=frozenset())
 
     def _mine(self, cluster_id: str) -> bool:
         return cluster_id == self._cluster_id and own_server(self._service.settings.home) is None

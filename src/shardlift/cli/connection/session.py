@@ -12,10 +12,12 @@ from typing import TYPE_CHECKING
 import typer
 
 from shardlift.cli.connection.client import Application, Client, Server
+from shardlift.cli.connection.deadline import Deadline
 from shardlift.cli.connection.home_server import own_server
 from shardlift.cli.display.output import say
 from shardlift.config.home import as_owner, default_home, home_named
-from shardlift.errors import UsageError
+from shardlift.errors import ShardliftError, UsageError
+from shardlift.text.remedy import advise
 
 if TYPE_CHECKING:  # at run time they are imported where they are needed: most commands only ask a server
     from collections.abc import Collection
@@ -50,6 +52,10 @@ class Home:
         """Return whether a server does the work."""
         return own_server(self._folder) is not None
 
+    @property
+    def is_in_process(self) -> bool:
+        return self._here is not None
+
     def send(self, method: str, path: str, body: bytes | None) -> tuple[int, bytes]:
         return self._application().send(method, path, body)
 
@@ -74,9 +80,20 @@ class Home:
             if self._here is not None:
                 self._here.finish_work()
         finally:
-            self._cluster = None
-            if self._here is not None:
-                self._here.stop_work()
+            self.stop_work()
+
+    def stop_work(self) -> None:
+        """Stop immediately. A RUNNING task stays as it is, and the next process continues it."""
+        self._cluster = None
+        if self._here is not None:
+            self._here.stop_work()
+
+    def stop_jobs(self) -> None:
+        """Run only tasks from now on, so that an upgrade path starts no further hop."""
+        if self._cluster is not None:
+            self._cluster = (self._cluster[0], ())
+        if self._here is not None:
+            self._here.stop_jobs()
 
     def close(self) -> None:
         if self._here is not None:
@@ -99,6 +116,10 @@ class Session:
     def __init__(self, application: Application | None = None) -> None:
         self.url: str | None = None
         self.verbose = False
+        self.until_approval = False
+        self.deadline = Deadline()
+        self.is_terminated = False  # it has received SIGTERM
+        self.is_stopping = False  # it is bringing nodes back before it exits
         self.works_here = False  # it has said so; a group has several paths
         self._application = application
 
@@ -113,7 +134,7 @@ class Session:
         if self._application is None:
             _warn_of_misspelled()
             self._application = Home(self.folder, alone=alone) if self.url is None else self._server(self.url)
-        return Client(self._application)
+        return Client(self._application, self.deadline)
 
     def served(self) -> bool:
         """Return whether a server runs the tasks, so that this command need not."""
@@ -124,6 +145,21 @@ class Session:
         """Run the cluster's tasks while no server does (see `Home.working`)."""
         with self._application.working(cluster_id, kinds) if isinstance(self._application, Home) else nullcontext():
             yield
+
+    @property
+    def is_in_process(self) -> bool:
+        """Whether this process handles its requests itself, and so must not end abruptly."""
+        return isinstance(self._application, Home) and self._application.is_in_process
+
+    def stop_work(self) -> None:
+        """See `Home.stop_work`."""
+        if isinstance(self._application, Home):
+            self._application.stop_work()
+
+    def stop_jobs(self) -> None:
+        """See `Home.stop_jobs`."""
+        if isinstance(self._application, Home):
+            self._application.stop_jobs()
 
     def close(self) -> None:
         if isinstance(self._application, Home):
@@ -197,11 +233,18 @@ def stored_credentials(folder: Path) -> Credentials | None:
         return profile_of(folder / "credentials.toml")
 
 
+def make_early_timeout(session: Session) -> ShardliftError:
+    """Return the error for a timeout that has expired while the request was being checked or prepared."""
+    state = "the server may still start the task" if session.served() else "the preparation was canceled"
+    return session.deadline.make_error(advise("{}; `shardlift status` shows whether a task exists", state))
+
+
 def next_step(session: Session, command: str) -> str:
     """Return the next command for a person who has just started a task. `command` follows the task."""
     if session.served():
-        return f"follow it with `{command}`"
-    return (
+        return advise("follow it with `{}`", command)
+    return advise(
         "no server is running, so the task only makes progress while a terminal is watching it. Start a server, or "
-        f"run `{command}`, which runs the task itself"
+        "run `{}`, which runs the task itself",
+        command,
     )

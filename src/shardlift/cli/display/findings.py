@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+import json
+import re
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from typing import Any
 
 from rich.cells import cell_len
 from rich.text import Text
 
-from shardlift.cli.display.layout import Sheet, parts_to_copy
+from shardlift.cli.display.layout import Sheet
 from shardlift.text.printed import printable
 from shardlift.text.readable import folded, merge_repeats
 from shardlift.text.remedy import split_at_commands
@@ -16,6 +19,7 @@ from shardlift.text.remedy import split_at_commands
 _INDENT = 4
 _RULE_COLUMN_MAX = 100  # further right, the eye loses the line
 _MARK = 2  # columns
+_CODE_OR_REQUEST = re.compile(r"`(?P<code>[^`]+)`|\b(?:PUT|POST|DELETE) [\w%.,*/?=&:~-]+")
 _ENGINES = ("opensearch", "elasticsearch")
 
 
@@ -47,6 +51,23 @@ def add_remedy(sheet: Sheet, remedy: str, commands: Sequence[str] | None = None,
         else:
             sheet.text(part, indent=indent)
     return sheet
+
+
+def parts_to_copy(words: str) -> Iterator[tuple[str, bool]]:
+    """Yield each part of a remedy, and whether it is one to copy. Only for older servers, which list no commands."""
+    done = at = 0
+    while found := _CODE_OR_REQUEST.search(words, at):
+        code = found["code"]
+        at = found.end() if code else found.start() + len(found[0].rstrip(".,:"))
+        if code and code.count(" ") <= 1 and not code.startswith("shardlift "):
+            continue  # two words, such as `task approve`, only name a command
+        if not code and words.startswith(" {", at):
+            with suppress(ValueError, RecursionError):
+                at = json.JSONDecoder().raw_decode(words, at + 1)[1]
+        yield words[done : found.start()], False
+        yield code or words[found.start() : at], True
+        done = at
+    yield words[done:], False
 
 
 def _title(sheet: Sheet, state: str, reason: str, rule: str) -> None:

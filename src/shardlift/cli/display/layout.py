@@ -7,10 +7,8 @@ there a paragraph or a row is one line. Tenants, engines and hosts choose many o
 
 from __future__ import annotations
 
-import json
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
 from typing import Self
 
 from rich.cells import cell_len
@@ -18,6 +16,7 @@ from rich.console import Console, ConsoleOptions, RenderResult
 from rich.text import Text
 
 from shardlift.text.printed import printable
+from shardlift.text.remedy import get_commands, split_at_commands
 
 PIPE_WIDTH = 10_000
 _GAP = "  "
@@ -37,19 +36,17 @@ _MARKS = {
 }
 _CODE = re.compile(r"`[^`]+`")
 _BOUND = "\ue000"  # stands for a space at which no line ends; `printable` lets none through
-_CODE_OR_REQUEST = re.compile(r"`(?P<code>[^`]+)`|\b(?:PUT|POST|DELETE) [\w%.,*/?=&:~-]+")
 _WORD = re.compile(r"(?:GET |PUT |POST |DELETE )?\S+")
 
 
 class Sheet:
     """Collects the lines of one answer, for `print` or for a live view. A `Text` keeps its style, and is trusted.
 
-    `prose`: its sentences only mention commands, so these get no line of their own.
+    A `Remedy` lists its commands, and each gets its own line if the text wraps. No other text is taken for a command.
     """
 
-    def __init__(self, console: Console, *, prose: bool = False) -> None:
+    def __init__(self, console: Console) -> None:
         self.console = console
-        self._prose = prose
         self.width = console.width
         self.ascii_only = not console.encoding.startswith("utf")
         self.lines: list[Text] = []
@@ -85,7 +82,8 @@ class Sheet:
         """Add a paragraph behind `lead`. Its further lines begin at the column `hang`, by default below the first."""
         first = Text.assemble(" " * indent, lead if isinstance(lead, Text) else printable(lead))
         hang = first.cell_len if hang is None else hang
-        line, *rest = _wrapped(printable(words), self.width - first.cell_len, self.width - hang, prose=self._prose)
+        commands = [printable(one) for one in get_commands(words)]
+        line, *rest = _wrapped(printable(words), commands, self.width - first.cell_len, self.width - hang)
         if first.plain.strip() and first.cell_len + cell_len(line) > self.width and self.width < PIPE_WIDTH:
             line, rest = "", [line, *rest]
         self.lines.append(Text.assemble(first, (line, style)))
@@ -161,35 +159,18 @@ def _padded(words: str, width: int) -> str:
     return words + " " * (width - cell_len(words))
 
 
-def _wrapped(words: str, first_room: int, room: int, *, prose: bool) -> list[str]:
+def _wrapped(words: str, commands: Sequence[str], first_room: int, room: int) -> list[str]:
     """Break between words. If the text needs several lines, each command in it gets one of its own."""
     if cell_len(words) <= first_room or room > PIPE_WIDTH // 2:
         return [words]
     lines: list[str] = []
-    for part, to_copy in [(words, False)] if prose else parts_to_copy(words):
+    for part, to_copy in split_at_commands(words, commands) if commands else [(words, False)]:
         if to_copy:
             lines += [_GAP + part] if lines else ["", _GAP + part]
         else:
-            bound = _CODE.sub(lambda code: code[0].replace(" ", _BOUND), part.lstrip(",;. ") if lines else part)
+            bound = _CODE.sub(lambda code: code[0].replace(" ", _BOUND), part)
             lines += (line.replace(_BOUND, " ") for line in _filled(bound, room if lines else first_room, room))
     return lines or [""]
-
-
-def parts_to_copy(words: str) -> Iterator[tuple[str, bool]]:
-    """Yield each part of a text, and whether it is one to copy."""
-    done = at = 0
-    while found := _CODE_OR_REQUEST.search(words, at):
-        code = found["code"]
-        at = found.end() if code else found.start() + len(found[0].rstrip(".,:"))
-        if code and code.count(" ") <= 1 and not code.startswith("shardlift "):
-            continue  # two words, such as `task approve`, only name a command
-        if not code and words.startswith(" {", at):
-            with suppress(ValueError, RecursionError):
-                at = json.JSONDecoder().raw_decode(words, at + 1)[1]
-        yield words[done : found.start()], False
-        yield code or words[found.start() : at], True
-        done = at
-    yield words[done:], False
 
 
 def _filled(words: str, first_room: int, room: int) -> Iterator[str]:

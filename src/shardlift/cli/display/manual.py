@@ -16,7 +16,7 @@ _CELL_END = re.compile(r"(?<!\\)\|")
 
 def print_page(page: str, console: Console) -> None:
     """Print Markdown as it is written, but for the ends of its lines."""
-    sheet = Sheet(console, prose=True)
+    sheet = Sheet(console)
     sheet.width = min(sheet.width, _WIDTH_MAX)
     for at, part in enumerate(page.split("```")):
         if at % 2:

@@ -15,6 +15,7 @@ from shardlift.cli.display.findings import add_findings
 from shardlift.cli.display.layout import PIPE_WIDTH, Sheet
 from shardlift.errors import RefusedError, ShardliftError
 from shardlift.text.readable import counted
+from shardlift.text.remedy import Remedy, get_commands
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -43,6 +44,12 @@ def print_warnings(started: Mapping[str, Any], cluster: str) -> None:
     if findings := started.get("findings"):
         sheet = Sheet(stderr()).text(f"Starting with {counted(len(findings), 'warning')}:")
         add_findings(sheet, findings, cluster=cluster).print()
+
+
+def print_snapshot_warnings(started: Mapping[str, Any]) -> None:
+    """Print which clusters start an upgrade without a snapshot. An older server does not report that."""
+    for warning in started.get("snapshot_warnings", ()):
+        say(warning, lead="warning: ")
 
 
 def print_json(document: Mapping[str, object]) -> None:
@@ -77,7 +84,7 @@ def say(text: str, lead: str = "") -> None:
 
 def _message(sheet: Sheet, text: str, lead: Text | str = "") -> Sheet:
     """Add a message of ours, which may have several lines. Only the first one starts at the left edge."""
-    first, *rest = text.split("\n")
+    first, *rest = (Remedy(line, get_commands(text)) for line in text.split("\n"))
     sheet.text(first, lead=lead)
     for line in rest:
         sheet.text(line, indent=2)

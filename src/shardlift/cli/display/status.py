@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 
 from rich.text import Text
 
@@ -13,7 +14,9 @@ from shardlift.cli.display.layout import Sheet
 from shardlift.cli.display.naming import by_name
 from shardlift.cli.display.output import say, stdout
 from shardlift.cli.display.summary import add_next_steps, add_summary, fields_of
+from shardlift.errors import BusyError, ShardliftError
 from shardlift.text.printed import command, printable
+from shardlift.text.remedy import advise
 
 NODES_MAX = 20  # with more, nodes that are alike share a line
 _ALIKE_MAX = 3
@@ -58,6 +61,16 @@ def say_who_works(session: Session, task: Document) -> None:
     """Without a server, a task also counts as running after its terminal has gone."""
     if not session.served():
         say(next_step(session, by_name(command("shardlift task watch {}", task["task_id"]), task)))
+
+
+def explain_busy_cluster(session: Session, error: BusyError) -> None:
+    """Correct the error if no process is running the cluster's work, because waiting would not help then."""
+    with suppress(ShardliftError):
+        status = session.client().get("clusters", str(error.value), "status")
+        if status.get("interrupted"):
+            sentence, (step, *_) = status["summary"]["sentence"], status["summary"]["steps"]
+            error.message = f"{sentence[:1].lower()}{sentence[1:]}"
+            error.remedy = advise("start a server, or continue it with `{}`", by_name(step["command"], status))
 
 
 def _grouped(nodes: Sequence[Document]) -> list[list[Document]]:

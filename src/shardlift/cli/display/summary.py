@@ -8,12 +8,17 @@ from shardlift.cli.connection.client import Document
 from shardlift.cli.display.layout import Sheet
 from shardlift.cli.display.naming import by_name
 from shardlift.text.readable import release_name
+from shardlift.text.remedy import Remedy
 
 
 def add_summary(sheet: Sheet, summary: Document, first: str = "") -> Sheet:
     """Add the sentence and its detail. `first`: a sentence before them."""
     sheet.headline(summary["state"], f"{first} {summary['sentence']}.".lstrip())
-    return sheet.text(summary["detail"], indent=2) if summary["detail"] else sheet
+    return sheet.text(detail_of(summary), indent=2) if summary["detail"] else sheet
+
+
+def detail_of(summary: Document) -> Remedy:
+    return Remedy(summary["detail"], summary.get("detail_commands", ()))
 
 
 def add_next_steps(sheet: Sheet, summary: Document | None, task: Document, *, but: str = "") -> Sheet:
@@ -30,7 +35,7 @@ def add_next_steps(sheet: Sheet, summary: Document | None, task: Document, *, bu
         commands = list(filter(None, (step["command"], *(one["command"] for one in step["actions"]))))
         sheet.text(step["title"] + ("" if step["text"] else ":" if commands else "."), lead=lead)
         if step["text"]:
-            sheet.text(step["text"], indent=len(lead) or 2)
+            sheet.text(Remedy(step["text"], step.get("commands", ())), indent=len(lead) or 2)
         for line in commands:
             sheet.command(by_name(line, task), indent=len(lead) + 2)
     for action in summary["actions"]:

@@ -57,6 +57,8 @@ def _undone(back: Document) -> str:
 
 
 def _state(task: Document) -> str:
+    if task.get("interrupted"):
+        return "interrupted"
     return PHASE_WORDS.get(task.get("phase", ""), task["status"].lower().replace("_", " "))
 
 
@@ -82,7 +84,8 @@ def print_task(task: Document, status: Document, *, verbose: bool) -> None:
         "id": task["task_id"],
     }
     sheet.fields(fields_of(status.get("facts", ())) | more, indent=2).blank()
-    _add_nodes(sheet, task, {node["name"]: node for node in status.get("nodes", ())}, verbose=verbose)
+    lines = {node["name"]: node for node in status.get("nodes", ())}
+    _add_nodes(sheet, task | {"interrupted": status.get("interrupted", False)}, lines, verbose=verbose)
     add_next_steps(sheet.blank(), status.get("summary"), status).print()
 
 
@@ -116,7 +119,7 @@ def _add_nodes(sheet: Sheet, task: Document, lines: Mapping[str, Document], *, v
         padded = printable(name) + " " * (width - cell_len(printable(name)) + 2)
         sheet.text(words, indent=2, lead=Text.assemble(sheet.mark(state), " ", padded))
         if verbose or state == "trouble" or (name in task["current_nodes"] and (opened := opened + 1) <= _NEAR):
-            sheet.table(("", "", ""), [_step(sheet, row, verbose=verbose) for row in begun], indent=4)
+            sheet.table(("", "", ""), [_step(sheet, task, row, verbose=verbose) for row in begun], indent=4)
     if rest := names[last:]:
         sheet.text(counted(len(rest), "later node"), indent=2, lead=Text.assemble(sheet.mark("later"), " "))
 
@@ -132,7 +135,9 @@ def _node(task: Document, rows: Sequence[Document], begun: Sequence[Document], l
     return (line.get("state") or "running" if begun else "later"), line.get("now", "")
 
 
-def _step(sheet: Sheet, row: Document, *, verbose: bool) -> tuple[object, ...]:
+def _step(sheet: Sheet, task: Document, row: Document, *, verbose: bool) -> tuple[object, ...]:
+    if task["interrupted"] and row["status"] == StepStatus.RUNNING:
+        return Text.assemble(sheet.mark("needs_operator"), " ", printable(row["name"])), "", "interrupted"
     progress, words = row["progress"], row["desc"]
     if not verbose and row["status"] != StepStatus.RUNNING:
         words = row["evidence"].get("error", words) if row["status"] == StepStatus.FAILED else ""

@@ -12,7 +12,7 @@ from shardlift.cli.connection.client import Document
 from shardlift.cli.display.following import Followed, between, is_done
 from shardlift.cli.display.layout import Sheet
 from shardlift.cli.display.screen import bar, row, rows_of, spinner
-from shardlift.cli.display.summary import add_next_steps
+from shardlift.cli.display.summary import add_next_steps, detail_of
 from shardlift.model import StepStatus, SubStep, TaskStatus, WaitAction, WaitKind
 from shardlift.summary.phase import Phase
 from shardlift.text.printed import printable
@@ -26,11 +26,15 @@ _WAITS_SHOWN = 3  # with more nodes at work, each gets one line
 
 @dataclass
 class TaskView:
-    """`hop`: its place on an upgrade path, in words. `asks`: the question is open."""
+    """`hop`: its place on an upgrade path, in words. `asks`: the question is open.
+
+    `confirms`: the operator has pressed `y` once, and must confirm the approval.
+    """
 
     followed: Followed
     hop: str = ""
     asks: bool = False
+    confirms: bool = False
     _printed: str = ""
 
     @property
@@ -40,7 +44,16 @@ class TaskView:
         return {"y": WaitAction.APPROVE} | ({"r": WaitAction.REJECT} if WaitAction.REJECT in offered else {})
 
     @property
+    def confirmation(self) -> str:
+        """Return why an approval must be confirmed. Empty if it need not be."""
+        if not self.followed.summary:
+            return "Shardlift could not check for a snapshot"
+        return next((one.get("confirmation", "") for one in self.followed.summary["actions"] if one["main"]), "")
+
+    @property
     def question(self) -> str:
+        if self.confirms:
+            return f"{self.confirmation}. Press y again to approve, or any other key to go back."
         return _BOTH if "r" in self.answers else QUESTION
 
     def draw(self, sheet: Sheet) -> None:
@@ -69,7 +82,7 @@ class TaskView:
         """Add why it waits, and what a person can do. If the terminal is too low for that, print it above the view."""
         summary, needs = self.followed.summary, Sheet(sheet.console)
         if summary["detail"]:
-            needs.text(summary["detail"])
+            needs.text(detail_of(summary))
         add_next_steps(needs.blank(), summary, self.followed.told)
         if len(needs.lines) <= room:
             sheet.blank().lines.extend(needs.lines)
@@ -116,7 +129,7 @@ class TaskView:
             return sheet.mark("ok"), ", ".join(words) or "done", took
         if rows[0]["begin"] is None:
             return sheet.mark("later"), "", ""
-        step, progress = f"{now['name']} ({now['order']} of {len(rows) - 1})", now["progress"]
+        step, progress = f"{now['name']} ({now['order'] + 1} of {len(rows)})", now["progress"]
         if now["status"] == StepStatus.FAILED:
             return sheet.mark("trouble"), f"{step}: failed", ""
         if now["status"] == StepStatus.WAITING:
@@ -158,7 +171,7 @@ def after_verdict(sheet: Sheet, followed: Followed, retry: str, abort: str) -> N
         )
         return
     if summary.get("detail"):
-        sheet.blank().text(summary["detail"], indent=2)
+        sheet.blank().text(detail_of(summary), indent=2)
     sheet.blank().fields({"cluster": live.get("health"), "nodes": live.get("releases"), "note": notes}, indent=2)
     if task["status"] == TaskStatus.FAILED and not task["aborting"]:
         steps = [one for one in summary.get("steps", ()) if all(action["kind"] != "retry" for action in one["actions"])]

@@ -9,7 +9,7 @@ from shardlift.cli.display.output import print_json, stdout
 from shardlift.model import TaskStatus, UpgradePathStatus
 from shardlift.text.readable import release_name
 
-_HOPS = {"SUCCESS": ("ok", "done"), "RUNNING": ("running", "runs"), "WAITING": ("later", "not started")}
+_HOPS = {"SUCCESS": ("ok", "done"), "RUNNING": ("running", "running"), "WAITING": ("later", "not started")}
 
 
 def print_upgrade_path(client: Client, path: Document, *, as_json: bool) -> None:
@@ -18,17 +18,21 @@ def print_upgrade_path(client: Client, path: Document, *, as_json: bool) -> None
         print_json(path)
         return
     runs = path["status"] == UpgradePathStatus.RUNNING
-    cluster, sheet = client.get("clusters", path["cluster_id"], states=runs), Sheet(stdout())
-    if summary := runs and cluster.get("summary"):
+    has_task = any(hop["status"] == TaskStatus.RUNNING for hop in path["hops"])
+    cluster, sheet = client.get("clusters", path["cluster_id"], states=runs or has_task), Sheet(stdout())
+    is_interrupted = (cluster.get("now") or {}).get("interrupted")
+    if summary := (runs or is_interrupted) and cluster.get("summary"):
         sheet.headline(summary["state"], f"{summary['sentence']}.")
     else:
         sheet.headline(*_in_short(path, cluster["name"]))
     rows = []
     for number, hop in enumerate(path["hops"], 1):
         state, words = _HOPS.get(hop["status"], ("trouble", "failed" if runs else "ended early"))
+        if is_interrupted and hop["status"] == TaskStatus.RUNNING:
+            state, words = "needs_operator", "interrupted"
         rows.append((sheet.mark(state), f"hop {number}", _target(hop), words))
     sheet.blank().table([""] * 4, rows, indent=2).blank()
-    if runs and path["waiting_for"]:
+    if runs and path["waiting_for"] and not is_interrupted:
         add_remedy(sheet, f"Waiting for {path['waiting_for']}", (path.get("waits") or {}).get("commands"), indent=0)
     sheet.print()
 

@@ -76,7 +76,7 @@ def usage(name: str, command: Any) -> str:
 
 def _sheet() -> Sheet:
     """A pager is a pipe too, and people read it."""
-    sheet = Sheet(stdout(), prose=True)
+    sheet = Sheet(stdout())
     sheet.width = min(sheet.width, shutil.get_terminal_size().columns, _WIDTH_MAX)
     return sheet
 

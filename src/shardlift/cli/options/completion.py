@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+from collections.abc import Iterable
 from contextlib import closing
 from pathlib import Path
 
@@ -17,24 +18,56 @@ _HARMLESS = re.compile(r"[A-Za-z0-9_.-]+")  # a shell evaluates what it offers
 
 def cluster_names(context: typer.Context, incomplete: str) -> list[str]:
     """Return the clusters of this home whose names begin like this. Return none for --url or a PostgreSQL database."""
-    if context.find_root().params.get("url") or os.environ.get("SHARDLIFT_URL"):
-        return []
-    import sqlite3  # noqa: PLC0415 - slow to import, and only needed after Tab
+    return _match(_query(context, "SELECT DISTINCT name FROM cluster ORDER BY name"), incomplete)
 
-    home = Path(os.environ.get("SHARDLIFT_HOME") or default_home()).expanduser()
+
+def snapshot_names(context: typer.Context, incomplete: str) -> list[str]:
+    """Return the snapshots that Shardlift has taken of the cluster on the command line."""
+    query = "SELECT snapshot_note.name FROM snapshot_note JOIN cluster ON cluster.id = cluster_id"
+    names = _query(context, f"{query} WHERE ? IN (cluster.name, cluster.id) ORDER BY 1", _get_cluster(context))
+    return _match(names, incomplete)
+
+
+def target_versions(context: typer.Context, incomplete: str) -> list[str]:
+    """Return the catalog's versions. For a known cluster, these are only the versions of its engine."""
+    from shardlift.images.catalogue import Catalogue  # noqa: PLC0415 - slow to import, and only needed after Tab
+
+    engines = _query(context, "SELECT engine FROM cluster WHERE ? IN (name, id)", _get_cluster(context))
     try:
-        with as_owner(home):
-            names = _names(home / "shardlift.db")
-    except (OSError, sqlite3.Error):
+        with as_owner(_get_home()):
+            images = Catalogue(_get_home() / "images").all()
+    except OSError:
         return []
+    versions = sorted({image.version for image in images if not engines or image.engine in engines})
+    return _match(map(str, versions), incomplete)
+
+
+def _match(names: Iterable[str], incomplete: str) -> list[str]:
     return [name for name in names if name.startswith(incomplete) and _HARMLESS.fullmatch(name)]
 
 
-def _names(database: Path) -> list[str]:
+def _get_cluster(context: typer.Context) -> str:
+    """While an option lacks its value, the arguments have not been assigned yet."""
+    return str(context.params.get("cluster") or next(iter(context.args), ""))
+
+
+def _get_home() -> Path:
+    return Path(os.environ.get("SHARDLIFT_HOME") or default_home()).expanduser()
+
+
+def _query(context: typer.Context, statement: str, *values: str) -> list[str]:
+    """Return the first column, or nothing if the state directory has no readable SQLite database."""
+    if context.find_root().params.get("url") or os.environ.get("SHARDLIFT_URL"):
+        return []
     import sqlite3  # noqa: PLC0415 - as above
 
-    # SQLite would create these two files beside the database, unless it may take the database for immutable.
-    in_use = all(database.with_name(database.name + end).exists() for end in ("-wal", "-shm"))
-    mode = "mode=ro" if in_use else "mode=ro&immutable=1"
-    with closing(sqlite3.connect(f"{database.absolute().as_uri()}?{mode}", uri=True, timeout=_WAIT_S)) as connection:
-        return [str(name) for (name,) in connection.execute("SELECT DISTINCT name FROM cluster ORDER BY name")]
+    database = _get_home() / "shardlift.db"
+    try:
+        with as_owner(database.parent):
+            # SQLite would create these two files beside the database, unless it may take the database for immutable.
+            in_use = all(database.with_name(database.name + end).exists() for end in ("-wal", "-shm"))
+            uri = f"{database.absolute().as_uri()}?{'mode=ro' if in_use else 'mode=ro&immutable=1'}"
+            with closing(sqlite3.connect(uri, uri=True, timeout=_WAIT_S)) as connection:
+                return [str(row[0]) for row in connection.execute(statement, values)]
+    except (OSError, sqlite3.Error):
+        return []

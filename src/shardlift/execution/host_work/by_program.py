@@ -13,6 +13,7 @@ from shardlift.execution.host_work.by_others import ByOthers, arrival, is_gone, 
 from shardlift.execution.nodes.joining import JOIN_PAUSE_S, another_joins
 from shardlift.execution.nodes.missing_member import require_not_stray
 from shardlift.model import NodeSeen
+from shardlift.model.sub_step import STOPPING
 from shardlift.planning.rejection import cannot_bootstrap
 from shardlift.system.program import run_program, said
 from shardlift.text.printed import named
@@ -104,9 +105,10 @@ async def _run(ctx: StepContext, action: str) -> dict[str, object]:
         await _wait_for_other(ctx)
     limit_s = ctx.settings.host_command_timeout_s
     what = f"your script {command[0]} to {action} the node"
+    stopping = {STOPPING: True} if action == "stop" else {}
     while True:  # after a suspension, the recorded time would end while the program may still run
         begun_s, until = ctx.clock.elapsed_s(), ctx.clock.now() + timedelta(seconds=limit_s + _CLOCKS_S)
-        await ctx.report({"waiting_for": what, _HOME: home, _UNTIL: until.isoformat()})
+        await ctx.report({"waiting_for": what, _HOME: home, _UNTIL: until.isoformat(), **stopping})
         if not await ctx.recheck_stop() and ctx.clock.elapsed_s() - begun_s < _CLOCKS_S / 2:
             break
     folder = ctx.settings.home / "host-commands"
@@ -138,7 +140,7 @@ async def _run(ctx: StepContext, action: str) -> dict[str, object]:
             evidence=evidence,
             remedy="fix the cause, then try again: Shardlift runs the script again",
         )
-    await ctx.report({"waiting_for": "the cluster to reflect your script's change"})
+    await ctx.report({"waiting_for": "the cluster to reflect your script's change", **stopping})
     return evidence
 
 

@@ -20,12 +20,13 @@ from shardlift.model import (
     TaskKind,
 )
 from shardlift.model.finding import FindingTag
+from shardlift.model.requests import RuleOptions
 from shardlift.planning.allocation import limits
 from shardlift.text.printed import request
 
 
 @dataclass(frozen=True, slots=True)
-class RuleInput:
+class RuleInput(RuleOptions):
     """One question: may `cluster`, observed as `seen`, go to `image` by `strategy`?
 
     The question is about the whole plan, unless one of these is set:
@@ -34,8 +35,8 @@ class RuleInput:
       to the node. `holds_replicas`: the task itself has restricted `allocation.enable`.
     - `batches`: is this order safe? The nodes of a batch stop together, and the batches follow each other.
 
-    The request decides `backup_check`, `load_check`, `batch_size` (most nodes in a batch) and `canary` (the first node
-    returns without shard copies and waits for an approval). `budget`: how many nodes may be away at once.
+    The request decides the `RuleOptions` and `canary` (the first node returns without shard copies and waits for an
+    approval). `budget`: how many nodes may be away at once.
     `image_plugins`: what comes with the image. `java_problem`: why the host has no JVM for the image; None if it has
     one. `own_tokens`: exclusions that the running task itself has set.
 
@@ -58,8 +59,6 @@ class RuleInput:
     node: Node | None = None
     image_plugins: tuple[PluginSeen, ...] | None = None
     java_problem: str | None = None
-    backup_check: bool = False
-    load_check: bool = False
     own_tokens: frozenset[str] = frozenset()
     canary: bool = False
     batches: tuple[tuple[Node, ...], ...] = ()
@@ -70,7 +69,6 @@ class RuleInput:
     unsaved: bool = False
     spreads: bool = False
     mates: frozenset[str] = frozenset()
-    batch_size: int = 1
     operated: bool = False
     hosts: Mapping[str, HostReport] = field(default_factory=dict)
     new_hosts: Mapping[str, NewHost] = field(default_factory=dict)

@@ -4,8 +4,8 @@
 PARTS = tuple(
     f"{__name__}.{name}"
     for name in (
-        "tasks", "status", "images", "clusters", "operations", "upgrade_paths", "existing", "moves", "reindexing",
-        "snapshots", "projects", "keys", "page_links", "nodes", "events", "groups", "reports", "way_back",
-        "comparisons",
+        "tasks", "status", "upgrades", "images", "clusters", "operations", "upgrade_paths", "existing", "moves",
+        "reindexing", "snapshots", "projects", "keys", "page_links", "nodes", "events", "groups", "reports",
+        "way_back", "comparisons",
     )
 )  # fmt: skip

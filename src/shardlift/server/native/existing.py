@@ -9,23 +9,22 @@ from fastapi import APIRouter, Path, Query
 from pydantic import BeforeValidator, Field, field_validator
 
 from shardlift.access.rights import Right, serves
-from shardlift.model import Access, Image, Observation, SshLogin, Strategy
+from shardlift.model import Access, Policy, SshLogin, Strategy
 from shardlift.model.access import ComposeProject
 from shardlift.model.values import addresses
-from shardlift.planning.paths.upgrade_path import next_release
-from shardlift.releases.plain import host_release
 from shardlift.server.bodies import native_parsed
 from shardlift.server.docs import body_of
 from shardlift.server.native.access import OfCluster, SignedIn, one_project
 from shardlift.server.native.schemas.base import Body, Document, ImageRef, read_from
-from shardlift.server.native.schemas.checks import CheckAnswer
+from shardlift.server.native.schemas.checks import CheckAnswer, UpgradePathReportDocument
 from shardlift.server.native.schemas.clusters import ClusterDocument
+from shardlift.server.native.schemas.requests import RuleOptionsBody, Via
 from shardlift.server.native.summaries import with_verdict
 from shardlift.service.clusters.discovered import with_hosts
 from shardlift.service.clusters.existing import ExistingReport, check_existing, restart_under_way
 from shardlift.service.clusters.spare_hosts import SpareHosts
 from shardlift.service.service import Service
-from shardlift.summary.of_check import existing_verdict
+from shardlift.summary.of_check import existing_verdict, path_verdict
 
 router = APIRouter(prefix="/api/v1", tags=["native"])
 
@@ -59,14 +58,17 @@ class SpareHostBody(Body):
 Host = Annotated[str, Path(description="Name or address, as used for SSH", max_length=255)]
 
 
-class ExistingBody(AccessBody):
+class ExistingBody(AccessBody, RuleOptionsBody):
     """A check of an existing cluster. Nothing is stored."""
 
     image: ImageRef = Field(default="", description="Target; by default, the latest version within one hop")
     strategy: Strategy = Field(default=Strategy.AUTO, description="Upgrade strategy")
+    via: Via = Field(default_factory=list)
+    canary: bool = Field(default=False, description="Plan the upgrade with a canary")
+    downtime: bool = Field(default=False, description="All nodes stop together")
+    # This request has always accepted values such as "2" and "yes".
     batch_size: int = Field(default=1, ge=1, le=1000, description="Nodes that are upgraded at the same time")
     backup_check: bool = Field(default=False, description="Refuse unless every index is in a successful snapshot")
-    downtime: bool = Field(default=False, description="All nodes stop together")
 
 
 class ExistingAnswer(CheckAnswer):
@@ -87,11 +89,17 @@ class ExistingAnswer(CheckAnswer):
         default=None, description="`compose` for containers, `here` for nodes on the server's machine; otherwise null"
     )
     is_local: bool = Field(default=False, description="Whether the URL points to the server's machine")
+    route: UpgradePathReportDocument | None = Field(
+        default=None, description="The check of the upgrade path, with `via` or several hops; otherwise null"
+    )
 
     @classmethod
     def about(cls, report: ExistingReport) -> ExistingAnswer:
         seen, image, check = report.seen, report.image, CheckAnswer.model_validate(report.check)
         running = sorted({(node.release, f"{node.engine}:{node.version}") for node in seen.nodes})
+        route = None
+        if report.path is not None:
+            route = with_verdict(UpgradePathReportDocument.model_validate(report.path), path_verdict(report))
         return cls.model_construct(
             **dict(check),
             cluster=report.cluster.name,
@@ -107,6 +115,7 @@ class ExistingAnswer(CheckAnswer):
             duration_high_s=report.high_s,
             adopt_with=report.adopt_with,
             is_local=report.is_local,
+            route=route,
         )
 
 
@@ -213,21 +222,8 @@ class HostDocument(Document):
 async def check_existing_cluster(caller: SignedIn) -> ExistingAnswer:
     """Only for the owner of the state directory, because the server connects to this URL. Stores nothing."""
     body = native_parsed(ExistingBody, caller.body)
-    backend = caller.service.backend
-
-    def target(seen: Observation) -> Image:
-        engine, version = next_release({(node.engine, node.version) for node in seen.nodes}, backend.images())
-        named = backend.catalogue.plain(body.image or str(version), engine)
-        return host_release(named, backend.images()) or backend.image(named)
-
-    report = await check_existing(
-        body.access(),
-        target,
-        strategy=body.strategy,
-        batch_size=body.batch_size,
-        backup_check=body.backup_check,
-        downtime=body.downtime,
-    )
+    request = replace(body.build_request(""), policy=Policy(canary=body.canary, downtime=body.downtime))
+    report = await check_existing(caller.service.backend, body.access(), request)
     report = report if body.image else replace(report, check=report.check.unless_up_to_date())
     return with_verdict(ExistingAnswer.about(report), existing_verdict(report, named=bool(body.image)))
 

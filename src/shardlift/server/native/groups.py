@@ -18,15 +18,16 @@ from shardlift.server.names import is_name
 from shardlift.server.native.access import SignedIn, located
 from shardlift.server.native.schemas.base import Document, Text
 from shardlift.server.native.schemas.checks import FindingDocument, HopReportDocument
-from shardlift.server.native.schemas.requests import UpgradeResponse
+from shardlift.server.native.schemas.requests import StartResponse, UpgradePathBody, UpgradeResponse
 from shardlift.server.native.schemas.summaries import StateName, SummaryDocument
 from shardlift.server.native.schemas.tasks import UpgradePathDocument
-from shardlift.server.native.tasks import upgrade_request_of
-from shardlift.server.native.upgrade_paths import UpgradePathBody, path_document
-from shardlift.service.tasks.groups import Groups
-from shardlift.service.tasks.upgrade_paths import require_group
+from shardlift.server.native.upgrade_paths import path_document
+from shardlift.server.native.upgrades import upgrade_request_of
+from shardlift.service.tasks.upgrade_resolution import require_group
+from shardlift.service.tasks.upgrades import Upgrades
 from shardlift.summary import of_group
 from shardlift.summary.of_group import Line
+from shardlift.summary.way_back import warn_of_missing_snapshots
 
 router = APIRouter(prefix="/api/v1/groups", tags=["native"])
 
@@ -80,18 +81,18 @@ class GroupDocument(BaseModel):
     clusters: list[MemberDocument] = Field(description="In order")
 
 
-class StartedGroupDocument(GroupDocument, UpgradeResponse):
+class StartedGroupDocument(GroupDocument, StartResponse):
     """A group that has just started."""
 
     findings: list[FindingDocument] = Field(description="The warnings of its initial check")
 
 
 @router.post("/checks", summary="Checks the upgrade of several clusters", openapi_extra=body_of(GroupBody))
-@serves(Groups.check)
+@serves(Upgrades.check_group)
 async def check_group(caller: SignedIn) -> GroupCheckDocument:
     """Makes no changes."""
     body, requests = await _requests(caller)
-    found = await caller.service.groups.check(requests, body.via, snapshot=body.snapshot)
+    found = await caller.service.upgrades.check_group(requests)
     clusters = [
         _fields(of_group.checked_line(one, snapshot=body.snapshot)) | {"ok": one.ready, "hops": one.hops}
         for one in found
@@ -102,14 +103,17 @@ async def check_group(caller: SignedIn) -> GroupCheckDocument:
 
 
 @router.post("", summary="Upgrades several clusters in sequence", status_code=202, openapi_extra=body_of(GroupBody))
-@serves(Groups.begin)
+@serves(Upgrades.start_group)
 async def begin_group(caller: SignedIn) -> StartedGroupDocument:
     """Checks all clusters, and starts none if one is blocked. Each starts after the previous one has succeeded."""
     body, requests = await _requests(caller)
-    begun, findings = await caller.service.groups.begin(
-        requests, body.via, snapshot=body.snapshot, reindex=body.reindex
+    started = await caller.service.upgrades.start_group(requests)
+    assert started.group_id is not None, "it is a group"
+    document = StartedGroupDocument.model_validate(
+        await _describe(caller, started.group_id) | {"findings": started.warnings}
     )
-    return body.annotate(StartedGroupDocument.model_validate(await _describe(caller, begun) | {"findings": findings}))
+    document.snapshot_warnings = warn_of_missing_snapshots(started.checks, snapshot=body.snapshot)
+    return body.annotate(document)
 
 
 @router.get("/{group_id}", summary="A group and the progress of its clusters")

@@ -9,13 +9,14 @@ from fastapi import APIRouter, Path
 from shardlift.access.rights import Right, serves
 from shardlift.errors import NotFoundError, RefusedError
 from shardlift.model.cluster import present_name
+from shardlift.server.bodies import native_parsed
 from shardlift.server.docs import body_of
 from shardlift.server.names import is_name
 from shardlift.server.native.access import Limit, OfTask, Start, ToCheck
 from shardlift.server.native.schemas.checks import PlanDocument
 from shardlift.server.native.schemas.requests import UpgradeBody, UpgradeResponse
 from shardlift.server.native.schemas.tasks import TaskNodeDocument, TaskNodePage
-from shardlift.server.native.tasks import upgrade_request
+from shardlift.server.native.upgrades import upgrade_request_of
 from shardlift.service.service import Service
 
 router = APIRouter(prefix="/api/v1", tags=["native"])
@@ -29,8 +30,8 @@ class ProposedPlanDocument(PlanDocument, UpgradeResponse):
 @serves(Service.check)
 async def plan(found: ToCheck) -> ProposedPlanDocument:
     """Makes no changes. Refused with the findings if one blocks; `checks` shows more, and never refuses."""
-    request, body = upgrade_request(found)
-    report = await found.service.check(request)
+    body = native_parsed(UpgradeBody, found.body)
+    report = await found.service.check(upgrade_request_of(found, body))
     if report.plan is None:
         remedy = "send the same body to `checks` to see the whole dry run"
         raise RefusedError(

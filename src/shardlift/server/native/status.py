@@ -11,7 +11,7 @@ from shardlift.access.rights import Right, may, serves
 from shardlift.server.auth.callers import Caller
 from shardlift.server.native.access import OfCluster, OfTask, SignedIn, ref_of
 from shardlift.server.native.schemas.base import Document, Text
-from shardlift.server.native.schemas.summaries import FactDocument, NowDocument, StateName, SummaryDocument
+from shardlift.server.native.schemas.summaries import INTERRUPTED, FactDocument, NowDocument, StateName, SummaryDocument
 from shardlift.server.native.summaries import now_of
 from shardlift.summary import standings, summaries
 from shardlift.summary.of_all import counted, headline, needs_nothing
@@ -72,6 +72,7 @@ class Status(Document):
     summary: SummaryDocument = Field(description="The result, and the next steps")
     facts: list[FactDocument] = Field(description="Health, clients and task, if known")
     nodes: list[NodeLineDocument] = Field(description="The cluster's nodes, and then its other members")
+    interrupted: bool = Field(default=False, description=INTERRUPTED)
 
 
 @router.get("/status", summary="Status of all clusters")
@@ -144,4 +145,5 @@ async def _status(caller: Caller, standing: Standing, *, of_task: bool) -> Statu
         summary=SummaryDocument.model_validate(summary),
         facts=[FactDocument.model_validate(one) for one in known],
         nodes=[NodeLineDocument.model_validate(one) for one in nodes],
+        interrupted=standing.is_interrupted,
     )

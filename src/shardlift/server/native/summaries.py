@@ -31,6 +31,7 @@ def now_of(standing: Standing) -> NowDocument:
         text=joined(brief(standing, may_act=may(Right.RUN_TASKS))),
         away_nodes=sorted(standing.away),
         down_nodes=list(standing.down),
+        interrupted=standing.is_interrupted,
     )
 
 

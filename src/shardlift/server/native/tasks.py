@@ -1,4 +1,4 @@
-"""Clusters and tasks in the native API: node states, checks, upgrades, progress and long polls."""
+"""Clusters and tasks in the native API: node states, progress and long polls."""
 
 from __future__ import annotations
 
@@ -8,39 +8,31 @@ from fastapi import APIRouter, Query, Request
 from pydantic import Field
 
 from shardlift.access.rights import Right, serves
-from shardlift.errors import UsageError
-from shardlift.hosts.kinds import kind_of
-from shardlift.model import Cluster, ClusterStatus, Task, TaskKind
+from shardlift.model import Cluster, ClusterStatus, Task, TaskKind, TaskStatus
 from shardlift.model.requests import PolicyChange, UpgradeRequest
-from shardlift.server.auth.callers import Caller, Located
+from shardlift.server.auth.callers import Caller
 from shardlift.server.bodies import native_parsed
 from shardlift.server.docs import body_of
 from shardlift.server.errors import UNAUTHENTICATED, ApiError
 from shardlift.server.names import UPGRADE_TYPES, Whole
-from shardlift.server.native.access import Limit, OfCluster, OfTask, OfUnfinished, SignedIn, Start, ToCheck, ref_of
-from shardlift.server.native.policies import with_policy
+from shardlift.server.native.access import Limit, OfCluster, OfTask, OfUnfinished, SignedIn, Start, ref_of
 from shardlift.server.native.schemas.base import ImageDocument, ImagePage, ImageRef, UpgradeType
-from shardlift.server.native.schemas.checks import ActionDocument, CheckAnswer, RunbookAnswer
 from shardlift.server.native.schemas.clusters import ClusterDocument, ClusterPage
 from shardlift.server.native.schemas.requests import (
-    CheckBody,
     PolicyChangeBody,
-    UpgradeBody,
-    UpgradeResponse,
     given_gates,
 )
 from shardlift.server.native.schemas.tasks import ActivityList, ListedTask, TaskDocument, TaskPage
 from shardlift.server.native.summaries import (
     live_of,
     now_of,
-    refused_as_checked,
     summary_of_cluster,
     summary_of_task,
-    with_verdict,
 )
 from shardlift.server.waiting import unless_gone, waiting_of
 from shardlift.service.service import Service
-from shardlift.summary import standings, summaries
+from shardlift.summary import standings
+from shardlift.summary.phase import Phase
 from shardlift.watching.database_changes import SignedOutError
 
 router = APIRouter(prefix="/api/v1", tags=["native"])
@@ -49,14 +41,6 @@ _FRESH_S = 1.0
 
 Revision = Annotated[int, Field(ge=0)]
 Wait = Annotated[int, Field(ge=0, le=60)]
-
-
-class UpgradeCheckAnswer(CheckAnswer, UpgradeResponse):
-    """The result of an upgrade check. Nothing was changed."""
-
-
-class StartedTaskDocument(TaskDocument, UpgradeResponse):
-    """An upgrade task that has just started."""
 
 
 @router.get("/clusters", summary="The project's clusters")
@@ -93,7 +77,8 @@ async def show_cluster(
     """Includes each node's process and reported version, and any spare nodes."""
     service, cluster = found.service, found.cluster
     made = await _with_states(service, cluster) if states else ClusterDocument.of(cluster)
-    made.hops_needed = None if to is None else standings.hops_to(service, cluster, to)
+    if to is not None:  # without an upgrade path, the check of a single hop explains why
+        made.hops_needed = len((await service.upgrades.resolve(UpgradeRequest(cluster.id, to))).hops) or 1
     return made
 
 
@@ -125,42 +110,6 @@ async def list_targets(
     return ImagePage(total=len(images), images=[ImageDocument.of(image) for image in images])
 
 
-@router.post(
-    "/clusters/{cluster}/checks", summary="All checks and the dry run of an upgrade", openapi_extra=body_of(CheckBody)
-)
-@serves(Service.check)
-async def check(found: ToCheck) -> UpgradeCheckAnswer:
-    """Makes no changes. If a finding blocks, `plan` is null; each finding includes its reason and remedy."""
-    service, body = found.service, native_parsed(CheckBody, found.body)
-    report, named = await service.check(upgrade_request_of(found, body), snapshot=body.snapshot), bool(body.image)
-    report = report if named else report.unless_up_to_date()
-    verdict = await summaries.of_upgrade_check(service, found.cluster, [report], snapshot=body.snapshot, named=named)
-    return body.annotate(with_verdict(UpgradeCheckAnswer.model_validate(report), verdict))
-
-
-@router.post(
-    "/clusters/{cluster}/runbook", summary="An upgrade as commands for an operator", openapi_extra=body_of(UpgradeBody)
-)
-@serves(Service.runbook)
-async def write_runbook(found: OfCluster) -> RunbookAnswer:
-    """The same requests and commands, in the same order, that an upgrade runs. Makes no changes."""
-    request, body = upgrade_request(found)
-    actions = await found.service.runbook(request)
-    return body.annotate(RunbookAnswer(actions=[ActionDocument.model_validate(action) for action in actions]))
-
-
-@router.post(
-    "/clusters/{cluster}/upgrade", summary="Starts an upgrade", status_code=202, openapi_extra=body_of(UpgradeBody)
-)
-@serves(Service.upgrade)
-async def upgrade(found: OfCluster) -> StartedTaskDocument:
-    """Responds after all checks, with the RUNNING task."""
-    request, body = upgrade_request(found)
-    with refused_as_checked(found, request):
-        task = await found.service.upgrade(request, found.scope)
-    return body.annotate(StartedTaskDocument.of(task, found.clock.now()))
-
-
 @router.get("/clusters/{cluster}/tasks", summary="A cluster's tasks, newest first")
 @serves(Right.READ)
 async def list_tasks(
@@ -172,7 +121,11 @@ async def list_tasks(
     """Includes all sub-steps of all nodes."""
     page = await found.service.tasks(found.cluster.id, kind=kind, start=start, limit=limit)
     paths = await found.service.upgrade_paths.of_cluster(found.cluster)
-    return TaskPage(total=page.total, tasks=[ListedTask.on_path(task, paths, found.clock.now()) for task in page.items])
+    tasks = [ListedTask.on_path(task, paths, found.clock.now()) for task in page.items]
+    for one in tasks:
+        if one.status == TaskStatus.RUNNING and one.phase not in {Phase.APPROVAL, Phase.PAUSED}:
+            one.interrupted = not await found.service.attendance.is_attended(found.cluster)
+    return TaskPage(total=page.total, tasks=tasks)
 
 
 @router.get("/tasks/{task_id}", summary="A task, immediately or at its next change")
@@ -210,6 +163,7 @@ async def show_task(
         standing = await standings.of_cluster(caller.service, await caller.service.cluster(task.cluster_id), task)
         made.cluster_name, made.live = standing.cluster.name, live_of(standing)
         made.summary = await summary_of_task(caller.service, standing)
+        made.interrupted = standing.is_interrupted
         made.undone_by = None if standing.undone_by is None else standing.undone_by.id
         made.ref = await ref_of(caller, task, made.cluster_name)
     return made
@@ -268,21 +222,6 @@ async def change_policy(caller: SignedIn, task: OfUnfinished) -> TaskDocument:
 async def abort(caller: SignedIn, task: OfUnfinished) -> TaskDocument:
     """The task ends at the next safe point. Shardlift restores all settings that it has changed."""
     return _task(caller, await caller.service.abort(task.id, caller.scope))
-
-
-def upgrade_request(found: Located) -> tuple[UpgradeRequest, UpgradeBody]:
-    body = native_parsed(UpgradeBody, found.body)
-    if body.snapshot:
-        remedy = "send the same body to `route` instead, which takes the snapshot and then starts the task"
-        raise UsageError("this call does not take a snapshot", field="snapshot", value=True, remedy=remedy)
-    return upgrade_request_of(found, body), body
-
-
-def upgrade_request_of(found: Located, body: UpgradeBody) -> UpgradeRequest:
-    upgrade_type = UPGRADE_TYPES[body.upgrade_type] if body.upgrade_type else None
-    given = body.model_dump(include={"image", "strategy", "backup_check", "load_check", "batch_size", "rehearse"})
-    request = UpgradeRequest(found.cluster.id, upgrade_type=upgrade_type, **given)
-    return with_policy(found, request, body.policy, canary=kind_of(found.cluster.driver).canary)
 
 
 def _task(caller: Caller, task: Task) -> TaskDocument:

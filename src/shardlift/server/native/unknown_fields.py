@@ -8,6 +8,7 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from shardlift.errors import UsageError
+from shardlift.model.requests import RULE_FLAGS
 from shardlift.server.errors import shown
 
 _SIMILARITY_MIN = 0.8
@@ -29,7 +30,7 @@ def _is_text(value: object) -> bool:
 # Each safeguard and target by its place in the body, with a test for the values that have an effect.
 _PROTECTED: Mapping[str, Callable[[object], bool]] = {
     "image": lambda value: _is_text(value) or isinstance(value, float),
-    **dict.fromkeys(("snapshot", "backup_check", "load_check", "rehearse"), _is_true),
+    **dict.fromkeys(("snapshot", "rehearse", *RULE_FLAGS), _is_true),
     **dict.fromkeys(("strategy", "upgrade_type", "policy.windows", "policy.host_command"), _is_text),
     **dict.fromkeys(("policy.canary", "policy.by_hand", "policy.downtime"), _is_true),
     **dict.fromkeys(("policy", "policy.gates"), _is_object),

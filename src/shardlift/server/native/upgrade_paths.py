@@ -5,44 +5,30 @@ from __future__ import annotations
 from typing import Annotated, TypeVar
 
 from fastapi import APIRouter, Query
-from pydantic import Field
 
 from shardlift.access.rights import Right, serves
 from shardlift.model import UpgradePath
-from shardlift.model.requests import UpgradeRequest
-from shardlift.server.auth.callers import Located
+from shardlift.model.requests import UpgradeKind
 from shardlift.server.bodies import native_parsed
-from shardlift.server.css.schemas import Truth
 from shardlift.server.docs import body_of
 from shardlift.server.native.access import OfCluster, ToCheck
 from shardlift.server.native.schemas.checks import UpgradePathReportDocument
-from shardlift.server.native.schemas.requests import UpgradeBody, UpgradeResponse
+from shardlift.server.native.schemas.requests import StartResponse, UpgradePathBody
 from shardlift.server.native.schemas.tasks import UpgradePathDocument
 from shardlift.server.native.summaries import live_of, summary_of_cluster, with_verdict
-from shardlift.server.native.tasks import upgrade_request_of
+from shardlift.server.native.upgrades import upgrade_request_of
 from shardlift.service.service import Service
 from shardlift.service.tasks.upgrade_paths import UpgradePaths
+from shardlift.service.tasks.upgrades import Upgrades
 from shardlift.summary import standings, summaries
+from shardlift.summary.way_back import warn_of_missing_snapshots
 
 router = APIRouter(prefix="/api/v1/clusters/{cluster}/route", tags=["native"])
 
-_VIA_MAX = 8
 _Document = TypeVar("_Document", bound=UpgradePathDocument)
 
 
-class UpgradePathBody(UpgradeBody):
-    """An upgrade of several hops. `upgrade_type` has no effect."""
-
-    via: list[Annotated[str, Field(min_length=1, max_length=128)]] = Field(
-        default_factory=list, max_length=_VIA_MAX, description="Images that the upgrade path must include, in order"
-    )
-    reindex: Truth = Field(
-        default=False,
-        description="Rebuild indices between two hops, if the next version cannot open them; only for administrators",
-    )
-
-
-class StartedPathDocument(UpgradePathDocument, UpgradeResponse):
+class StartedPathDocument(UpgradePathDocument, StartResponse):
     """An upgrade path that has just started."""
 
 
@@ -62,30 +48,28 @@ async def show_route(
 
 
 @router.post("/checks", summary="Finds and checks an upgrade path", openapi_extra=body_of(UpgradePathBody))
-@serves(UpgradePaths.plan)
+@serves(Upgrades.check)
 async def check_route(found: ToCheck) -> UpgradePathReportDocument:
     """Makes no changes. Returns a single hop if that is enough."""
-    request, body = _request(found)
-    report = await found.service.upgrade_paths.plan(found.cluster, request, body.via, snapshot=body.snapshot)
+    body = native_parsed(UpgradePathBody, found.body)
+    report = await found.service.upgrades.check(upgrade_request_of(found, body), kind=UpgradeKind.PATH)
     checks = [hop.check for hop in report.hops]
     verdict = await summaries.of_upgrade_check(found.service, found.cluster, checks, snapshot=body.snapshot)
     return body.annotate(with_verdict(UpgradePathReportDocument.model_validate(report), verdict))
 
 
 @router.post("", summary="Starts an upgrade path", status_code=202, openapi_extra=body_of(UpgradePathBody))
-@serves(UpgradePaths.begin)
+@serves(Upgrades.start)
 async def begin_route(found: OfCluster) -> StartedPathDocument:
     """Responds after all checks, while the task of the first hop is RUNNING. The other hops follow automatically.
 
     With `snapshot`, that task starts only after the snapshot has completed.
     """
-    (request, body), paths = _request(found), found.service.upgrade_paths
-    if body.snapshot:
-        await found.service.groups.begin([request], body.via, snapshot=True, reindex=body.reindex)
-        started = await paths.newest(found.cluster)
-    else:
-        started = await paths.begin(found.cluster, request, body.via, reindex=body.reindex)
-    return body.annotate(await _describe(StartedPathDocument, found.service, started))
+    service, body = found.service, native_parsed(UpgradePathBody, found.body)
+    started = await service.upgrades.start(upgrade_request_of(found, body), kind=UpgradeKind.PATH)
+    document = await _describe(StartedPathDocument, service, await service.upgrade_paths.newest(found.cluster))
+    document.snapshot_warnings = warn_of_missing_snapshots(started.checks, snapshot=body.snapshot)
+    return body.annotate(document)
 
 
 @router.post("/resume", summary="Tries the next hop now")
@@ -100,11 +84,6 @@ async def resume_route(found: OfCluster) -> UpgradePathDocument:
 async def abort_route(found: OfCluster) -> UpgradePathDocument:
     """Aborts the current task, and starts no further hops."""
     return await path_document(found.service, await found.service.upgrade_paths.abort(found.cluster))
-
-
-def _request(found: Located) -> tuple[UpgradeRequest, UpgradePathBody]:
-    body = native_parsed(UpgradePathBody, found.body)
-    return upgrade_request_of(found, body), body
 
 
 async def path_document(service: Service, upgrade_path: UpgradePath) -> UpgradePathDocument:

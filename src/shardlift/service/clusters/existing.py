@@ -9,6 +9,7 @@ from datetime import datetime
 from urllib.parse import urlsplit
 
 from shardlift.access.rights import Right, needs
+from shardlift.execution.backend import Backend
 from shardlift.model import (
     ALLOCATION_ENABLE,
     Access,
@@ -20,21 +21,26 @@ from shardlift.model import (
     Node,
     NodeSeen,
     Observation,
-    Policy,
     Strategy,
     size_bytes,
 )
+from shardlift.model.requests import Intent, UpgradeRequest, upgrade_intent
 from shardlift.planning.allocation.limits import zone_attribute
 from shardlift.planning.downtime_request import require_fitting
 from shardlift.planning.estimates.first_estimate import guess_s
 from shardlift.planning.estimates.new_indices import new_indices_findings
 from shardlift.planning.estimates.recovery_rate import RECOVERY_LIMIT
+from shardlift.planning.paths.upgrade_path import next_release
 from shardlift.planning.plan.dry_run import plan_and_forecast
 from shardlift.planning.rules.rule_input import RuleInput
+from shardlift.releases.plain import host_release
+from shardlift.service.tasks.upgrade_resolution import ResolvedUpgrade
 from shardlift.system.clock import SystemClock
 from shardlift.system.machine import is_local_address
+from shardlift.work.checking.check import add_downtime, build_rule_input
 from shardlift.work.checking.observation import observe
-from shardlift.work.checking.reports import CheckReport
+from shardlift.work.checking.path_check import check_hops, find_hops
+from shardlift.work.checking.reports import CheckReport, UpgradePathReport
 from shardlift.work.checking.threads import in_thread_if_large
 
 _NODE_GONE = {"NODE_LEFT", "NODE_RESTARTING"}  # why a copy is unassigned
@@ -45,6 +51,7 @@ class ExistingReport:
     """The check of an existing cluster. `low_s` and `high_s`: how long its upgrade takes, None without a plan.
 
     `refused`: what Shardlift could not read, because the login lacks a privilege. `is_local`: the URL is local.
+    `path`: the upgrade path, if the target needs several hops or the request has `via`.
     """
 
     cluster: Cluster
@@ -55,6 +62,7 @@ class ExistingReport:
     high_s: float | None
     refused: tuple[str, ...] = ()
     is_local: bool = False
+    path: UpgradePathReport | None = None
 
     @property
     def adopt_with(self) -> str | None:
@@ -65,51 +73,57 @@ class ExistingReport:
 
 
 @needs(Right.CHECK_BY_URL)
-async def check_existing(
-    access: Access,
-    target: Image | Callable[[Observation], Image],
-    *,
-    strategy: Strategy,
-    batch_size: int = 1,
-    backup_check: bool = False,
-    downtime: bool = False,
-) -> ExistingReport:
-    """Read the whole cluster once, ask every rule, and plan its upgrade. Raises UsageError or EngineError.
+async def check_existing(backend: Backend, access: Access, request: UpgradeRequest) -> ExistingReport:
+    """Read the whole cluster once, apply every rule, and plan its upgrade. The request has no `cluster_id`.
 
-    `target` may be a function of what runs there, because a version alone, such as `3.4`, is one of that engine.
+    Raises UsageError, NotFoundError and EngineError, and RefusedError if no upgrade path leads through `via`.
     """
     from shardlift.engine.rest import enter  # noqa: PLC0415  (slow to import, and most commands do not need it)
 
-    require_fitting(Policy(downtime=downtime), strategy, batch_size)
+    require_fitting(request.policy, request.strategy, request.batch_size)
     engine, name = await enter(access)
     async with engine:
         seen = await observe(engine, SystemClock(), readiness=True)
-    image = target if isinstance(target, Image) else target(seen)
+    upgrade = _resolve(backend, name, seen, request)
+    cluster, intent = upgrade.cluster, upgrade_intent(upgrade.cluster, request)
+    check, _ = await _check_hop(seen, cluster, upgrade.target, intent)
+    low_s, high_s = (None, None) if check.forecast is None else _duration_s(seen, check.forecast)
+    if high_s is not None:
+        check = replace(check, findings=check.findings + new_indices_findings(name, seen, high_s))
+    if check.needs_downtime:
+        check = replace(check, with_downtime=(await _check_hop(seen, cluster, upgrade.target, add_downtime(intent)))[0])
+    path = None
+    if upgrade.needs_path:
+        first, rule_input = await _check_hop(seen, cluster, upgrade.require_hops()[0], intent)
+        path = UpgradePathReport("", await check_hops(first, rule_input, upgrade.hops, None))
+    is_local = await asyncio.to_thread(is_local_address, urlsplit(access.urls[0]).hostname or "")
+    refused = tuple(sorted(engine.refused))
+    return ExistingReport(cluster, seen, upgrade.target, check, low_s, high_s, refused, is_local, path)
+
+
+def _resolve(backend: Backend, name: str, seen: Observation, request: UpgradeRequest) -> ResolvedUpgrade:
+    """A version alone, such as `3.4`, is one of the engine that runs there. It need not be in the catalog."""
+    catalog = backend.images()
+    engine, latest = next_release({(node.engine, node.version) for node in seen.nodes}, catalog)
+
+    def find_image(ref: str) -> Image:
+        named = backend.catalogue.plain(ref, engine)
+        return host_release(named, catalog) or backend.image(named)
 
     def image_of(node: NodeSeen) -> str:  # nodes that run the target already need no upgrade
-        return image.id if (node.engine, node.version) == (image.engine, image.version) else ""
+        return target.id if (node.engine, node.version) == (target.engine, target.version) else ""
 
-    asked = RuleInput(
-        seen=seen,
-        cluster=cluster_of(name, seen.nodes, zone_attribute(seen.settings, seen.nodes), seen.at, image_of),
-        image=image,
-        strategy=Strategy.IN_PLACE if downtime else strategy,
-        downtime=downtime,
-        batch_size=batch_size,
-        backup_check=backup_check,
-        operated=True,
-    )
-    plan, forecast, findings = await in_thread_if_large(seen, plan_and_forecast, asked)
-    low_s, high_s = (None, None) if forecast is None else _duration_s(seen, forecast)
-    if high_s is not None:
-        findings += new_indices_findings(name, seen, high_s)
-    check = CheckReport.of(asked, findings, plan, forecast)
-    if check.needs_downtime:
-        restart = replace(asked, strategy=Strategy.IN_PLACE, downtime=True, batch_size=1)
-        plan, forecast, findings = plan_and_forecast(restart)
-        check = replace(check, with_downtime=CheckReport.of(restart, findings, plan, forecast))
-    is_local = await asyncio.to_thread(is_local_address, urlsplit(access.urls[0]).hostname or "")
-    return ExistingReport(asked.cluster, seen, image, check, low_s, high_s, tuple(sorted(engine.refused)), is_local)
+    target, via = find_image(request.image or str(latest)), [find_image(ref) for ref in request.via]
+    cluster = cluster_of(name, seen.nodes, zone_attribute(seen.settings, seen.nodes), seen.at, image_of)
+    return ResolvedUpgrade(request, cluster, target, find_hops(cluster, target, via, catalog))
+
+
+async def _check_hop(
+    seen: Observation, cluster: Cluster, image: Image, intent: Intent
+) -> tuple[CheckReport, RuleInput]:
+    rule_input = await build_rule_input(seen, None, cluster, image, intent)
+    plan, forecast, findings = await in_thread_if_large(seen, plan_and_forecast, rule_input)
+    return CheckReport.of(rule_input, findings, plan, forecast), rule_input
 
 
 def restart_under_way(seen: Observation) -> str | None:

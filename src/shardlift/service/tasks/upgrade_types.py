@@ -113,3 +113,16 @@ def require_hands(cluster: Cluster, hosts: Hosts, policy: Policy, strategy: Stra
             value=cluster.name,
             remedy="omit --by-hand and --host-command, which are only for adopted clusters",
         )
+
+
+def require_host_access(cluster: Cluster, hosts: Hosts) -> None:
+    """Raise UsageError unless Shardlift logs in on the hosts of the cluster."""
+    if not hosts.inspects:
+        raise UsageError(
+            f"Shardlift has no access to the hosts of {cluster.name}",
+            field="cluster",
+            value=cluster.name,
+            remedy=advise("run `shardlift cluster adopt {} URL --ssh USER@`", cluster.name)
+            if not isinstance(hosts, Provisioner)
+            else advise("run `shardlift cluster show {}` to see the nodes that Shardlift created", cluster.name),
+        )

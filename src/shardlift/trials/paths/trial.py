@@ -22,7 +22,7 @@ from shardlift.model import (
     Wait,
     WaitKind,
 )
-from shardlift.model.requests import UpgradeRequest
+from shardlift.model.requests import UpgradeKind, UpgradeRequest
 from shardlift.planning.paths.versions import oldest_index
 from shardlift.service.operations import OperationStatus
 from shardlift.service.service import Service
@@ -201,11 +201,11 @@ class PathTrial(MishapTrial):
         return ""
 
     async def _begin_path(self, service: Service) -> None:
-        reindex = self.scenario.rebuilding is Rebuilding.AT_ONCE
+        request = replace(self.request, reindex=self.scenario.rebuilding is Rebuilding.AT_ONCE)
         if self.scenario.asking is Asking.QUEUE:
-            await service.upgrade_paths.queue([self.request], snapshot=True, reindex=reindex)
+            await service.upgrades.queue([replace(request, snapshot=True)])
         else:
-            await service.upgrade_paths.begin(await service.cluster(self.cluster.id), self.request, reindex=reindex)
+            await service.upgrades.start(request, kind=UpgradeKind.PATH)
 
     async def _unblock(self, service: Service, path: UpgradePath, waits: Wait) -> None:
         if "index_compatible" not in waits.rules or path.reindex:

@@ -25,7 +25,7 @@ from shardlift.model import (
     Strategy,
     TaskKind,
 )
-from shardlift.model.requests import Intent
+from shardlift.model.requests import Intent, RuleOptions, extract_options
 from shardlift.planning.advice.blocked_copies import not_asked_finding, refused_findings
 from shardlift.planning.plan.dry_run import plan_and_forecast
 from shardlift.planning.rules.kept_files import find_storage_problems
@@ -57,9 +57,14 @@ async def check_intent(backend: Backend, clock: Clock, cluster: Cluster, image: 
     report, _ = await check_rules(backend, clock, cluster, image, intent)
     if intent.kind is not TaskKind.UPGRADING or not report.needs_downtime:
         return report
+    restart, _ = await check_rules(backend, clock, cluster, image, add_downtime(intent))
+    return replace(report, with_downtime=restart)
+
+
+def add_downtime(intent: Intent) -> Intent:
+    """Return the same upgrade as a full-cluster restart."""
     policy = replace(intent.policy, downtime=True, canary=False)
-    restart = replace(intent, policy=policy, strategy=Strategy.IN_PLACE, batch_size=1, rehearse=False)
-    return replace(report, with_downtime=(await check_rules(backend, clock, cluster, image, restart))[0])
+    return replace(intent, policy=policy, strategy=Strategy.IN_PLACE, batch_size=1, rehearse=False)
 
 
 async def check_before_hosts(
@@ -123,7 +128,7 @@ async def _planned(
         if intent.kind is TaskKind.UPGRADING and not kind_of(cluster.driver).created:
             seen = await with_privileges(engine, seen)
         rule_input = replace(
-            await _rule_input(seen, hosts, cluster, image, intent),
+            await build_rule_input(seen, hosts, cluster, image, intent),
             new_hosts=new_hosts or await surveyed(hosts, cluster, seen, intent),
             hosts=await host_reports(hosts, cluster, image, intent) if reports is None else reports,
             hosts_later=reports == {} and hosts.inspects and not intent.policy.operated,
@@ -168,24 +173,26 @@ async def _seen(engine: Engine, cluster: Cluster, clock: Clock, *, readiness: bo
         ) from error
 
 
-async def _rule_input(seen: Observation, driver: Hosts, cluster: Cluster, image: Image, intent: Intent) -> RuleInput:
+async def build_rule_input(
+    seen: Observation, hosts: Hosts | None, cluster: Cluster, image: Image, intent: Intent
+) -> RuleInput:
+    """Return what the rules read. `hosts` is None for a cluster that is only known by its URL."""
+    options = extract_options(intent, RuleOptions)
     return RuleInput(
+        **options | {"backup_check": intent.backup_check and not intent.snapshot_first},
         seen=seen,
         cluster=cluster,
         image=image,
         strategy=intent.strategy,
-        image_plugins=await driver.image_plugins(image),
-        java_problem=await driver.java_problem(image),
-        backup_check=intent.backup_check and not intent.snapshot_first,
-        load_check=intent.load_check,
+        image_plugins=None if hosts is None else await hosts.image_plugins(image),
+        java_problem=None if hosts is None else await hosts.java_problem(image),
         canary=intent.policy.canary,
         kind=intent.kind,
         chosen=intent.chosen,
         to_zones=intent.to_zones,
         unsaved=intent.unsaved,
         spreads=intent.zones is not None and intent.zones.spreads,
-        batch_size=intent.batch_size,
-        operated=intent.policy.operated or not isinstance(driver, Provisioner),
+        operated=intent.policy.operated or not isinstance(hosts, Provisioner),
         reboots=intent.policy.reboot,
         downtime=intent.policy.downtime,
         snapshot_first=intent.snapshot_first,

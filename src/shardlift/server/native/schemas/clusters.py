@@ -132,6 +132,7 @@ class SnapshotDocument(Document):
     verification_error: str = Field(
         description="Why the repository's latest verification failed or could not run; otherwise empty"
     )
+    version: str = read_from("seen.version", "Engine version that took it, or a range of versions; empty if unknown")
     indices: list[str] = read_from("seen.indices", "Names of the indices in it")
     shards: int = read_from("seen.shards", "Total number of shards")
     failed_shards: int = read_from("seen.failed_shards", "Number of missing shards")

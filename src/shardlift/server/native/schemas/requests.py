@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+from dataclasses import fields, replace
 from functools import cached_property
 from typing import Annotated, Literal, Self, TypeVar
 
 from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, model_validator
 
 from shardlift.model import Policy, Strategy
+from shardlift.model.requests import UpgradeRequest
 from shardlift.model.values.gates import gate_name
 from shardlift.server.css.schemas import Truth
+from shardlift.server.names import UPGRADE_TYPES
 from shardlift.server.native.schemas.base import Body, ImageRef, UpgradeType
 from shardlift.server.native.unknown_fields import reject_misplaced
 from shardlift.service.tasks.policies import policy_of
@@ -97,14 +100,46 @@ class UpgradeResponse(BaseModel):
     ignored_fields: list[str] = Field(
         default=[],
         exclude_if=lambda names: not names,
-        description="Unknown fields of the request, which had no effect. Absent if there are none",
+        description="Fields of the request that had no effect. Absent if there are none",
+    )
+
+
+class StartResponse(UpgradeResponse):
+    """The part that all responses to the start of an upgrade share."""
+
+    snapshot_warnings: list[str] = Field(
+        default=[], description="A sentence for each cluster that has no snapshot to fall back on"
     )
 
 
 Response = TypeVar("Response", bound=UpgradeResponse)
 
 
-class UpgradeBody(BaseModel):
+Via = Annotated[
+    list[Annotated[str, Field(min_length=1, max_length=128)]],
+    Field(max_length=8, description="Images that the upgrade path must include, in order"),
+]
+
+
+class RuleOptionsBody(BaseModel):
+    """The `RuleOptions`, which every check and every upgrade accepts."""
+
+    backup_check: Truth = Field(default=False, description="Refuse unless every index is in a successful snapshot")
+    load_check: Truth = Field(default=False, description="Refuse while the nodes are under load")
+    batch_size: int = Field(
+        default=1, ge=1, le=1000, strict=True, description="Nodes that Shardlift upgrades at the same time"
+    )
+
+    def build_request(self, cluster_id: str) -> UpgradeRequest:
+        """Return a request with each field that has the same name there, except the policy."""
+        names = type(self).model_fields.keys() & {option.name for option in fields(UpgradeRequest)} - {"policy"}
+        values = self.model_dump(include=names)
+        if upgrade_type := values.get("upgrade_type"):
+            values["upgrade_type"] = UPGRADE_TYPES[upgrade_type]
+        return UpgradeRequest(cluster_id, **values | {"via": tuple(values.get("via", ()))})
+
+
+class UpgradeBody(RuleOptionsBody):
     """An upgrade, or its check. Unknown fields are ignored, except a misplaced or misspelled safeguard or target."""
 
     model_config = ConfigDict(extra="allow")
@@ -114,12 +149,7 @@ class UpgradeBody(BaseModel):
     upgrade_type: UpgradeType | None = Field(
         default=None, description="Refuse an image that is a different upgrade type"
     )
-    backup_check: Truth = Field(default=False, description="Refuse unless every index is in a successful snapshot")
-    load_check: Truth = Field(default=False, description="Refuse while the nodes are under load")
     snapshot: Truth = Field(default=False, description="Take a snapshot first; only supported by `route` and `groups`")
-    batch_size: int = Field(
-        default=1, ge=1, le=1000, strict=True, description="Nodes that Shardlift upgrades at the same time"
-    )
     policy: PolicyBody = Field(default_factory=PolicyBody, description="Canary, gates and maintenance windows")
     rehearse: Truth | None = Field(
         default=None,
@@ -134,8 +164,27 @@ class UpgradeBody(BaseModel):
 
     def annotate(self, response: Response) -> Response:
         """Return the response, with the names of the fields that were ignored."""
-        response.ignored_fields = sorted(self.model_extra or ())
+        response.ignored_fields = sorted(self._list_ignored())
         return response
+
+    def _list_ignored(self) -> list[str]:
+        return list(self.model_extra or ())
+
+
+class UpgradePathBody(UpgradeBody):
+    """An upgrade of several hops. `upgrade_type` has no effect."""
+
+    via: Via = []
+    reindex: Truth = Field(
+        default=False,
+        description="Rebuild indices between two hops, if the next version cannot open them; only for administrators",
+    )
+
+    def build_request(self, cluster_id: str) -> UpgradeRequest:
+        return replace(super().build_request(cluster_id), upgrade_type=None)
+
+    def _list_ignored(self) -> list[str]:
+        return [*super()._list_ignored(), *(["upgrade_type"] if self.upgrade_type else [])]
 
 
 class CheckBody(UpgradeBody):

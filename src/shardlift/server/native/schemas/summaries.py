@@ -16,6 +16,7 @@ StateName = Annotated[
     Field(description=f"The most urgent first: {', '.join(state.name.lower() for state in State)}"),
 ]
 PHASES = f"Phase of the task: {', '.join(Phase)}"
+INTERRUPTED = "Whether work is left that no process is running. Only a command without a server reports true"
 
 
 class OfferDocument(Document):
@@ -25,6 +26,7 @@ class OfferDocument(Document):
     label: Text = Field(description="Human-readable label")
     command: Text = Field(description="The equivalent command; empty if it is only available in the web UI")
     main: bool = Field(description="Whether it is the next step")
+    confirmation: Text = Field(default="", description="Why an interactive client should ask again; usually empty")
 
 
 class NextStepDocument(Document):
@@ -79,3 +81,4 @@ class NowDocument(Document):
     text: Text = Field(description="Human-readable status line")
     away_nodes: list[str] = Field(description="Nodes that a running task has taken out of the cluster")
     down_nodes: list[str] = Field(description="Nodes that are missing from the cluster, and not because of a task")
+    interrupted: bool = Field(default=False, description=INTERRUPTED)

@@ -26,7 +26,7 @@ from shardlift.planning.estimates.eta import eta
 from shardlift.releases.plain import plain_release
 from shardlift.server.native.schemas.base import Count, Document, Moment, Text, read_from
 from shardlift.server.native.schemas.checks import FindingDocument, list_node_names
-from shardlift.server.native.schemas.summaries import PHASES, LiveDocument, SummaryDocument
+from shardlift.server.native.schemas.summaries import INTERRUPTED, PHASES, LiveDocument, SummaryDocument
 from shardlift.summary.phase import away_nodes, phase_of
 
 
@@ -179,6 +179,7 @@ class TaskDocument(TaskHead):
     steps: list[StepDocument] = Field(description="13 sub-steps of each node, in plan order")
     summary: SummaryDocument | None = Field(default=None, description="Status summary; null unless requested")
     live: LiveDocument | None = Field(default=None, description="What `--watch` adds; null without `summary`")
+    interrupted: bool = Field(default=False, description=f"{INTERRUPTED}, in a list or with `summary`")
     cluster_name: str | None = Field(default=None, description="Name of its cluster; null without `summary`")
     undone_by: str | None = Field(
         default=None, description="The rollback or rejection of this upgrade; null for none, and without `summary`"

@@ -16,6 +16,7 @@ from shardlift.server.web.routes import (
     entry,
     groups,
     jobs,
+    manual,
     node_work,
     overview,
     records,
@@ -41,6 +42,7 @@ PARTS = tuple(
         way_back,
         jobs,
         records,
+        manual,
         comparisons,
     )
 )

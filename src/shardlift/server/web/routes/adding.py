@@ -18,9 +18,9 @@ from starlette.responses import HTMLResponse, Response
 from shardlift.access.rights import Right, serves
 from shardlift.engine.roles import role_of
 from shardlift.errors import ShardliftError, UsageError, wrong_value
-from shardlift.model import Access, EngineKind, InstanceType, Simulation, SshLogin, Strategy
+from shardlift.model import Access, EngineKind, InstanceType, Simulation, SshLogin
 from shardlift.model.access import ComposeProject
-from shardlift.model.requests import CreateCluster, NodeGroup
+from shardlift.model.requests import CreateCluster, NodeGroup, UpgradeRequest
 from shardlift.model.values import WrongValueError, addresses
 from shardlift.planning.allocation.limits import zone_attribute
 from shardlift.server.web.forms import Form
@@ -160,7 +160,7 @@ async def check_by_url(visit: Visit) -> HTMLResponse:
         if goal is None:
             newest = text("{} runs {}, the latest known release", name, release(cluster.engine, cluster.version))
             return first_visit(visit, form, summary=Summary(State.OK, newest), to_know=())
-        report = await check_existing(access, goal, strategy=Strategy.AUTO)
+        report = await check_existing(service.backend, access, UpgradeRequest("", goal.id))
     except ShardliftError as error:
         form.refuse(visit, error, *_FIELDS)
         return first_visit(visit, form)

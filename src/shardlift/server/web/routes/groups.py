@@ -24,7 +24,7 @@ from shardlift.server.web.views.history import LIMITS
 from shardlift.server.web.visitors import Visit, Visitor, done
 from shardlift.service.operations import Operations, Progress
 from shardlift.service.tasks.groups import Checked
-from shardlift.service.tasks.upgrade_paths import UpgradePaths
+from shardlift.service.tasks.upgrades import Upgrades
 from shardlift.summary import of_group
 
 router = APIRouter()
@@ -72,8 +72,8 @@ async def check_group(visit: Visit) -> Response:
     requests = [request_of(service, one, form_of(one, visit.form)) for one in clusters]
 
     async def work(progress: Progress) -> None:
-        result.clusters = await service.groups.check(
-            requests, tell=lambda number: progress.stage(f"Checked {number} of {len(clusters)}")
+        result.clusters = await service.upgrades.check_group(
+            requests, lambda number: progress.stage(f"Checked {number} of {len(clusters)}")
         )
 
     operation = service.operations.begin("group.check", f"{len(clusters)} clusters", work)
@@ -125,7 +125,7 @@ async def show_group(visit: Visit, operation_id: str) -> Response:
 
 
 @router.post("/groups/{operation_id}")
-@serves(UpgradePaths.queue)
+@serves(Upgrades.queue)
 async def begin_group(visit: Visit, operation_id: str) -> Response:
     """Let the ticked clusters begin one after the other."""
     if await _has_begun(visit, operation_id):
@@ -136,7 +136,7 @@ async def begin_group(visit: Visit, operation_id: str) -> Response:
         requests = [
             request_of(visit.service, one, form_of(one, given)) for one in _in_order(await _ticked(visit), form)
         ]
-        await visit.service.upgrade_paths.queue(requests, snapshot=form["snapshot"] == "yes", group_id=operation_id)
+        await visit.service.upgrades.queue(requests, group_id=operation_id)
     except ShardliftError as error:
         form.refuse(visit, error, *FIELDS)
         return _page(visit, operation_id, form)

@@ -86,9 +86,3 @@ async def look_for_releases(visit: Visit) -> HTMLResponse:
 async def pull_release(visit: Visit, image: str) -> Response:
     operation = visit.service.begin_pull(image)
     return await follow(visit, operation, Job(f"Downloading {operation.subject}", "/releases", lambda _: "/releases"))
-
-
-@router.get("/help")
-@serves(Right.SEE)
-async def show_help(visit: Visit) -> HTMLResponse:
-    return page(visit, shown("help.html"))

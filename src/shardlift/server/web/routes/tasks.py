@@ -9,7 +9,7 @@ from typing import Any
 from urllib.parse import urlencode
 
 from fastapi import APIRouter, HTTPException
-from starlette.responses import HTMLResponse, Response
+from starlette.responses import HTMLResponse, RedirectResponse, Response
 
 from shardlift.access.audit import note
 from shardlift.access.rights import Right, serves
@@ -23,7 +23,7 @@ from shardlift.server.web.live import live_page, live_route
 from shardlift.server.web.render import Shown, download, page, shown
 from shardlift.server.web.reports import account, report_of
 from shardlift.server.web.views.buttons import Button
-from shardlift.server.web.views.choices import choices, in_a_terminal, next_node
+from shardlift.server.web.views.choices import Choice, choices, in_a_terminal, next_node
 from shardlift.server.web.views.cluster import compared, marked, worth_reading
 from shardlift.server.web.views.history import LIMITS
 from shardlift.server.web.visitors import Visit, Visitor, done
@@ -33,6 +33,7 @@ from shardlift.summary import standings, summaries
 from shardlift.summary.of_all import needs_nothing
 from shardlift.summary.phase import Phase
 from shardlift.summary.standing import Standing
+from shardlift.summary.way_back import describe_point_of_no_return, describe_snapshot_gap
 from shardlift.summary.wording import NOUNS, at_time
 from shardlift.text.printed import command
 from shardlift.watching.canary import LOG_LINES, compare
@@ -174,6 +175,47 @@ async def show_node(visit: Visit, task_id: str, number: int) -> HTMLResponse:
 async def show_choices(visit: Visit, task_id: str) -> HTMLResponse:
     """The menu as a page: without scripts, the page of a task reloads while a person types."""
     return choices_page(visit, (await _standing(visit, task_id))[0], Form({}), f"/tasks/{task_id}")
+
+
+@router.get("/tasks/{task_id}/approve")
+@serves(Service.approve)
+async def confirm_approval(visit: Visit, task_id: str) -> Response:
+    """Ask again before an approval that no snapshot could undo."""
+    standing, task = await _standing(visit, task_id)
+    if not _needs_confirmation(standing):
+        return RedirectResponse(f"/tasks/{task.id}", 303)
+    return _render_confirmation(visit, standing, task, Form({}))
+
+
+@router.post("/tasks/{task_id}/do/approve")
+@serves(Service.approve)
+async def approve(visit: Visit, task_id: str) -> Response:
+    """A page that is out of date may not have asked for the confirmation."""
+    (standing, task), form = await _standing(visit, task_id), Form(visit.form)
+    if form["sure"] == "yes" or not _needs_confirmation(standing):
+        return await act(visit, task_id, "approve")
+    note("approve", project_id=task.project_id, cluster_id=task.cluster_id, task_id=task.id)
+    error = UsageError("this approval cannot be undone", field="sure", remedy="select the checkbox to confirm")
+    form.refuse(visit, error, "sure")
+    return _render_confirmation(visit, standing, task, form)
+
+
+def _needs_confirmation(standing: Standing) -> bool:
+    is_upgrade = standing.task is not None and standing.task.kind is TaskKind.UPGRADING
+    return is_upgrade and standing.phase is Phase.APPROVAL and bool(describe_snapshot_gap(standing.snapshots))
+
+
+def _render_confirmation(visit: Visitor, standing: Standing, task: Task, form: Form) -> HTMLResponse:
+    choice = Choice(
+        "approve",
+        "Approve the canary without a snapshot",
+        describe_point_of_no_return(standing.snapshots, standing.now),
+        "Approve the canary",
+        f"/tasks/{task.id}/do/approve",
+        sure="Yes, although this upgrade can never be undone",
+    )
+    values = {"choices": [choice], "terminal": in_a_terminal(standing), "back": f"/tasks/{task.id}"}
+    return form.render_page(visit, "more.html", standing=standing, **values)
 
 
 def choices_page(visit: Visitor, standing: Standing, form: Form, back: str, only: str = "") -> HTMLResponse:

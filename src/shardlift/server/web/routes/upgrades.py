@@ -15,7 +15,7 @@ from shardlift.errors import ShardliftError, UsageError
 from shardlift.hosts.kinds import kind_of
 from shardlift.hosts.protocol import Driver, Provisioner
 from shardlift.model import Cluster, Strategy, Task
-from shardlift.model.requests import UpgradeRequest
+from shardlift.model.requests import RULE_FLAGS, UpgradeRequest
 from shardlift.planning.estimates.first_estimate import batches_s
 from shardlift.server.http_server import URL_MAX_BYTES
 from shardlift.server.web.forms import Form
@@ -27,6 +27,7 @@ from shardlift.server.web.views.nodes import planned
 from shardlift.server.web.visitors import Visit, Visitor, done
 from shardlift.service.rights import permit_check
 from shardlift.service.service import Service
+from shardlift.service.tasks.upgrades import Upgrades
 from shardlift.summary import of_check, standings, summaries
 from shardlift.summary.phase import Phase
 from shardlift.summary.standing import Standing
@@ -35,10 +36,10 @@ from shardlift.work.checking.reports import HopReport
 
 router = APIRouter()
 
+_FLAGS = (*RULE_FLAGS, "snapshot", "reindex")  # checkboxes with the name of a request field
 # `chosen`: the values come from the form, so a missing tick means no.
 FIELDS = (
-    "image", "chosen", "canary", "snapshot", "window", *LIMITS, "strategy", "batch_size", "backup_check", "load_check",
-    "unrehearsed", "reindex", "downtime",
+    "image", "chosen", "canary", "window", *LIMITS, "strategy", "batch_size", *_FLAGS, "unrehearsed", "downtime",
 )  # fmt: skip
 _BATCH_MAX = 1000
 
@@ -69,12 +70,12 @@ def request_of(service: Service, cluster: Cluster, form: Form) -> UpgradeRequest
             f"{batch!r} is not a valid number of nodes", field="batch_size", remedy=f"enter 1 to {_BATCH_MAX}"
         )
     by_hand, downtime = not isinstance(service.backend.hosts(cluster), Driver), form["downtime"] == "yes"
+    flags: dict[str, Any] = {name: form[name] == "yes" for name in _FLAGS}
     return UpgradeRequest(
         cluster.id,
         form["image"],
         None if downtime and strategy is cluster.strategy else strategy,  # the form always has one
-        backup_check=form["backup_check"] == "yes",
-        load_check=form["load_check"] == "yes",
+        **flags,
         batch_size=int(batch),
         policy=replace(form.policy(), by_hand=by_hand, downtime=downtime),
         rehearse=False if form["unrehearsed"] == "yes" else None,
@@ -94,8 +95,7 @@ async def _values(visit: Visitor, standing: Standing, form: Form) -> dict[str, A
     if form["image"] and not form.errors and (standing.is_idle or standing.phase is Phase.FAILED):
         permit_check(service.backend, cluster)  # before any error of the form
         try:
-            request = request_of(service, cluster, form)
-            hops = await service.groups.check_cluster(cluster, request, snapshot=form["snapshot"] == "yes")
+            hops = (await service.upgrades.check(request_of(service, cluster, form))).hops
         except ShardliftError as error:
             form.refuse(visit, error, *FIELDS)
     strategies = {
@@ -112,6 +112,7 @@ async def _values(visit: Visitor, standing: Standing, form: Form) -> dict[str, A
         "limits": LIMITS,
         "project": await visit.project_of(cluster),
     }
+    values["has_flags"] = any(form[name] for name in RULE_FLAGS)
     values |= {"strategies": strategies, "over_ssh": hosts.inspects, "by_hand": not isinstance(hosts, Driver)}
     if not hops:
         return values
@@ -170,16 +171,18 @@ async def download_plan(visit: Visit, name: str) -> HTMLResponse:
 
 
 @router.get("/clusters/{name}/upgrade/commands")
-@serves(Service.runbook)
+@serves(Upgrades.runbook)
 async def show_commands(visit: Visit, name: str) -> HTMLResponse:
     cluster = await visit.cluster(name)
     form = form_of(cluster, visit.request.query_params)
-    actions = await visit.service.runbook(request_of(visit.service, cluster, form))
-    return page(visit, shown("commands.html", cluster=cluster, actions=actions, back=_address(cluster, form)))
+    request = request_of(visit.service, cluster, form)
+    actions = await visit.service.upgrades.runbook(replace(request, snapshot=False))
+    values = {"actions": actions, "back": _address(cluster, form), "snapshot": request.snapshot}
+    return page(visit, shown("commands.html", cluster=cluster, **values))
 
 
 @router.post("/clusters/{name}/upgrade")
-@serves(Service.upgrade)
+@serves(Upgrades.start)
 async def begin_upgrade(visit: Visit, name: str) -> Response:
     """Start what the form has. For another release than that of the plan on the page, show its plan first."""
     service, cluster = visit.service, await visit.cluster(name)
@@ -197,17 +200,14 @@ async def begin_upgrade(visit: Visit, name: str) -> Response:
                 field="other",
                 remedy="review the new plan, then start",
             )
-        reindex = form["reindex"] == "yes"
-        if form["snapshot"] == "yes":
-            await service.groups.begin([request], snapshot=True, reindex=reindex)
+        if request.snapshot:  # no host is prepared before the snapshot, so the response is quick
+            await service.upgrades.start(request, visit.person.project_id)
             return done(visit, f"/clusters/{cluster.id}")
 
         async def start() -> Task:
-            if standings.hops_to(service, cluster, request.image) == 1:
-                return await service.upgrade(request, visit.person.project_id)
-            return await service.task(
-                (await service.upgrade_paths.begin(cluster, request, reindex=reindex)).task_id or ""
-            )
+            task = (await service.upgrades.start(request, visit.person.project_id)).task
+            assert task is not None, "only a group has none"
+            return task
 
         return await start_task(visit, cluster, _address(cluster, form), start)
     except ShardliftError as error:

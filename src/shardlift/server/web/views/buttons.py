@@ -41,6 +41,8 @@ class Button:
 
 def button_of(action: Action) -> Button:
     place, post = _PLACES[action.kind]
+    if action.confirmation:
+        place, post = "/tasks/{task}/approve", False
     about = {"image": action.image, "node": action.node}
     about |= {"cluster": action.cluster_id} if action.kind is ActionKind.ADOPT_AGAIN else {}
     query = urlencode({name: value for name, value in about.items() if value})

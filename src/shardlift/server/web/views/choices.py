@@ -108,21 +108,22 @@ def _after_abort(standing: Standing, task: Task) -> str:
         return joined(("The nodes stay as they are, and this task cannot be retried.", stays))
     done = len(standing.done)
     away = [name for name in task.current if name in standing.away and name not in standing.done]
-    down = [name for name in task.current if name in standing.down]
+    down = [name for name in task.current if name in standing.down and name not in standing.done]
     first = text("Shardlift finishes {} first.", some(away)) if away and not task.policy.by_hand else ""
-    stays = text("{} stays down until it is repaired.", some(down)) if down else ""
+    stays = text("{} stays down until it is repaired, and may be partially changed.", some(down)) if down else ""
     done += len(away) if first else 0
     if not done:
         rejecting = task.kind is TaskKind.REJECTING
         kept = "The canary keeps its version, and starts receiving shards." if rejecting else "No nodes are changed."
         return joined((stays or kept, "Shardlift restores all settings."))
-    left, new = len(task.total) - done, standing.target.version if standing.target else "the new version"
+    left, new = len(task.total) - done - len(down), standing.target.version if standing.target else "the new version"
     state = (
         f"{count(done, 'node runs', 'nodes run')} {new}"
         if task.kind is TaskKind.UPGRADING
         else f"{count(done, 'node is', 'nodes are')} done"
     )
-    return joined((first, stays, f"Afterwards, {state}, and {count(left, 'is unchanged', 'are unchanged')}."))
+    others = f", and {count(left, 'is unchanged', 'are unchanged')}" if left else ""
+    return joined((first, stays, f"Afterwards, {state}{others}."))
 
 
 def in_a_terminal(standing: Standing, choice: str = "") -> str:

@@ -23,8 +23,8 @@ PHASES = {
     "ready": ("preparing", "Preparation"),
     "away": ("down", "Down"),
     "back": ("recovering", "Recovery"),
-    "hold": ("waits", "Waiting for an operator"),
-    "held": ("waits", "Waiting for a maintenance window or a gate"),
+    "hold": ("waiting", "Waiting for an operator"),
+    "held": ("waiting", "Waiting for a maintenance window or a gate"),
     "fail": ("failed", "Failed"),
 }
 _MINUTE_S = 60
@@ -98,7 +98,9 @@ def picture(
         return Picture(lanes, None, (), zones, shades)
     begin, end = min(one[0] for one in spans), max(one[1] for one in spans)
     lasts = task.status is TaskStatus.RUNNING and task.begun_at is not None
-    axis = Axis.over(begin, max(end, now), now) if lasts else Axis.over(begin, end)
+    work = [(part.begin, part.end) for lane in lanes for part in lane.parts if part.phase not in {"hold", "held"}]
+    work += expected.values()
+    axis = Axis.over(begin, max(end, now), now, work=work) if lasts else Axis.over(begin, end, work=work)
     return Picture(lanes, axis, tuple(_curves(standing, task, lanes, axis)), zones, shades)
 
 
@@ -148,7 +150,7 @@ def _lane(standing: Standing, task: Task, node: NodePlan, plan: Span | None, *, 
         return Lane(
             node.name, "later", text("about {}", when(datetime.fromtimestamp(plan[0], UTC), standing.now)), (), plan
         )
-    return Lane(node.name, "later", "unchanged" if standing.is_idle else "waits", parts)
+    return Lane(node.name, "later", "unchanged" if standing.is_idle else "waiting", parts)
 
 
 def _curves(standing: Standing, task: Task, lanes: Sequence[Lane], axis: Axis) -> Iterator[Curve]:

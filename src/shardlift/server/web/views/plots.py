@@ -17,7 +17,9 @@ from shardlift.summary.wording import ms, span, text
 _STEPS_S = (1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 900, 1800, 3600, 7200, 10_800, 21_600, 43_200, 86_400, 604_800)
 _TICKS_MAX, _TICKS_OF_PHONES = 8, 3
 _NEAR, _NEAR_ON_PHONES, _EDGE = 0.06, 0.2, 0.02
-_MINUTE_S, _LONG_S = 60, 21_600
+_GAP_SHARE = 0.15  # of the time of all work: the drawn length of a long wait
+_APART = 0.9  # of a step: the smallest distance of the ticks on both sides of a gap
+_MINUTE_S, _LONG_S, _DAY_S = 60, 21_600, 86_400
 _POINTS_IN_LINE = 10  # a live page gets only the lines of its text that have changed
 
 Points = Sequence[tuple[float, float]]
@@ -27,6 +29,18 @@ def round_up(value: float) -> float:
     """Return a round number that is not smaller. Scales that use it change rarely."""
     unit = 10.0 ** math.floor(math.log10(max(value, 0.1)))
     return next(unit * times for times in (1, 1.5, 2, 3, 4, 5, 6, 8, 10) if unit * times >= value)
+
+
+def _find_gaps(begin: float, end: float, work: Points) -> tuple[Points, float]:
+    """Return the waits that are longer than all work together, and the length with which each is drawn."""
+    waits, at = [], begin
+    for first, last in (*sorted(work), (end, end)):
+        if first > at:
+            waits.append((at, first))
+        at = max(at, last)
+    work_s = end - begin - sum(last - first for first, last in waits)
+    gaps = tuple((first, last) for first, last in waits if 0 < work_s < last - first)
+    return gaps, _GAP_SHARE * work_s
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,23 +56,42 @@ class Tick:
 
 @dataclass(frozen=True)
 class Axis:
-    """Seconds since 1970, or since the start of a plan if it is `relative`."""
+    """Seconds since 1970, or since the start of a plan if it is `relative`.
+
+    `gaps`: long waits, in order. Each is drawn as if it had lasted `gap_s`, so that the work stays readable.
+    """
 
     begin: float
     end: float
     every: float
     now: float | None = None
     relative: bool = False
+    gaps: Points = ()
+    gap_s: float = 0.0
 
     @classmethod
-    def over(cls, begin: float, end: float, now: float | None = None, *, relative: bool = False) -> Axis:
-        """Return an axis with round ends, so that it stays as it is while a task goes on."""
-        every = next((step for step in _STEPS_S if (end - begin) / step <= _TICKS_MAX), _STEPS_S[-1])
+    def over(
+        cls, begin: float, end: float, now: float | None = None, *, relative: bool = False, work: Points = ()
+    ) -> Axis:
+        """Return an axis with round ends, so that it stays as it is while a task goes on.
+
+        `work`: the spans in which a node was not waiting.
+        """
+        gaps, gap_s = _find_gaps(begin, end, work)
+        length_s = end - begin - sum(last - first - gap_s for first, last in gaps)
+        every = next((step for step in _STEPS_S if length_s / step <= _TICKS_MAX), _STEPS_S[-1])
         unit = every / 4 if now is None else every / 2
-        return cls(begin // unit * unit, (end // unit + 1) * unit, every, now, relative)
+        return cls(begin // unit * unit, (end // unit + 1) * unit, every, now, relative, gaps, gap_s)
 
     def share(self, at: float) -> float:
-        return min(max((at - self.begin) / (self.end - self.begin), 0), 1)
+        return min(max(self._measure(at) / self._measure(self.end), 0), 1)
+
+    def _measure(self, at: float) -> float:
+        """Return the drawn seconds since `begin`."""
+        waited = (
+            (min(at, last) - first) * (1 - self.gap_s / (last - first)) for first, last in self.gaps if at > first
+        )
+        return at - self.begin - sum(waited)
 
     def x(self, at: float) -> str:
         return f"{round(100 * self.share(at), 2):g}%"
@@ -68,9 +101,19 @@ class Axis:
 
     @cached_property
     def ticks(self) -> tuple[Tick, ...]:
-        numbers = range(math.ceil(self.begin / self.every), math.floor(self.end / self.every) + 1)
-        each = math.ceil(len(numbers) / _TICKS_OF_PHONES)
-        return tuple(self._tick(number * self.every, minor=number % each > 0) for number in numbers)
+        edges = (self.begin, *(edge for gap in self.gaps for edge in gap), self.end)
+        times: list[float] = []
+        for first, last in zip(edges[::2], edges[1::2], strict=True):
+            for number in range(math.ceil(first / self.every), math.floor(last / self.every) + 1):
+                if not times or self._measure(number * self.every) - self._measure(times[-1]) >= _APART * self.every:
+                    times.append(number * self.every)
+        each = max(math.ceil(len(times) / _TICKS_OF_PHONES), 1)
+        first_number = 0 if self.gaps else math.ceil(self.begin / self.every)
+        return tuple(self._tick(at, minor=number % each > 0) for number, at in enumerate(times, first_number))
+
+    @property
+    def _spans_days(self) -> bool:
+        return bool(self.gaps) and self.end - self.begin > _DAY_S
 
     def _tick(self, at: float, *, minor: bool) -> Tick:
         away = 1.0 if self.now is None else abs(self.share(at) - self.share(self.now))
@@ -78,7 +121,7 @@ class Axis:
             return Tick(self.x(at), span(at) if at else "start", "", "", minor)
         moment = datetime.fromtimestamp(at, UTC)
         form, pattern = ("seconds", "%H:%M:%S") if self.every < _MINUTE_S else ("clock", "%H:%M")
-        form, pattern = ("short-day", "%a %H:%M") if self.every >= _LONG_S else (form, pattern)
+        form, pattern = ("short-day", "%a %H:%M") if self.every >= _LONG_S or self._spans_days else (form, pattern)
         label = "" if away < _NEAR or not _EDGE <= self.share(at) <= 1 - _EDGE else f"{moment:{pattern}}"
         return Tick(self.x(at), label, iso(moment), form, minor or away < _NEAR_ON_PHONES)
 

@@ -1,0 +1,82 @@
+"""Finds out, without a server, whether any process is running a cluster's tasks.
+
+The cluster lease cannot tell: a runner releases it while a task waits, and a killed process leaves it behind. So each
+command that runs tasks also locks one byte of a file in the state directory. The kernel releases that lock with the
+process.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import hashlib
+import os
+import socket
+
+from shardlift.cli.connection.home_server import own_server
+from shardlift.config.home import PRIVATE_FILE
+from shardlift.model import Cluster
+from shardlift.service.service import Service
+from shardlift.system.start_mark import start_mark
+from shardlift.watching.attendance import Attendance
+
+_FILE = "shardlift.runners"
+_OFFSET_BYTES = 6
+
+
+class CommandAttendance(Attendance):
+    """Closing any descriptor of a file releases the process's POSIX locks on it, so this keeps a single one."""
+
+    def __init__(self, service: Service) -> None:
+        self._service = service
+        self._descriptor: int | None = None
+        self._own_cluster_id: str | None = None
+
+    def announce(self, cluster_id: str) -> None:
+        """Show other commands that this process is running the cluster's tasks."""
+        self._lock(cluster_id, fcntl.LOCK_SH)
+        self._own_cluster_id = cluster_id
+
+    def withdraw(self) -> None:
+        if self._own_cluster_id is not None:
+            self._lock(self._own_cluster_id, fcntl.LOCK_UN)
+            self._own_cluster_id = None
+
+    def close(self) -> None:
+        if self._descriptor is not None:
+            os.close(self._descriptor)
+            self._descriptor = None
+
+    async def is_attended(self, cluster: Cluster) -> bool:
+        service = self._service
+        return (
+            cluster.id == self._own_cluster_id
+            or own_server(service.settings.home) is not None
+            or self._is_announced(cluster.id)
+            or await service.store.database.is_taken(f"site {cluster.site}")  # by a server or worker on PostgreSQL
+            or _is_alive(await service.leases.find_owner(cluster.id))
+        )
+
+    def _is_announced(self, cluster_id: str) -> bool:
+        try:
+            self._lock(cluster_id, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except (BlockingIOError, PermissionError):
+            return True
+        self._lock(cluster_id, fcntl.LOCK_UN)
+        return False
+
+    def _lock(self, cluster_id: str, operation: int) -> None:
+        if self._descriptor is None:
+            path = self._service.settings.home / _FILE
+            self._descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, PRIVATE_FILE)
+        offset = int.from_bytes(hashlib.sha256(cluster_id.encode()).digest()[:_OFFSET_BYTES])
+        fcntl.lockf(self._descriptor, operation, 1, offset)
+
+
+def _is_alive(owner: str | None) -> bool:
+    """Return whether the owner of a valid lease may be running, such as an earlier release or a remote command."""
+    if owner is None:
+        return False
+    place, _, pid = owner.rpartition(":")
+    if place.partition(":")[2] != socket.gethostname() or not pid.isdecimal():
+        return True
+    return int(pid) != os.getpid() and start_mark(int(pid)) is not None

@@ -1,0 +1,39 @@
+"""The deadline of `--timeout`. It only interrupts waits, so a quick request is never cut short."""
+
+from __future__ import annotations
+
+import math
+import time
+
+from shardlift.errors import ShardliftError
+from shardlift.text.readable import duration
+
+TIMED_OUT = 6  # the exit code
+
+
+class Deadline:
+    """Raises KeyboardInterrupt once, like the first Ctrl-C. The cleanup that follows has no deadline."""
+
+    def __init__(self) -> None:
+        self.has_expired = False
+        self._timeout_s = self._end_s = math.inf
+
+    def start(self, timeout_s: float) -> None:
+        self._timeout_s, self._end_s = timeout_s, time.monotonic() + timeout_s
+
+    def cancel(self) -> None:
+        self._end_s = math.inf
+
+    def limit(self, wait_s: float) -> float:
+        """Return how much of this wait fits before the deadline. Raises KeyboardInterrupt if it has passed."""
+        left_s = self._end_s - time.monotonic()
+        if left_s <= 0:
+            self.has_expired = True
+            self.cancel()
+            raise KeyboardInterrupt
+        return min(wait_s, left_s)
+
+    def make_error(self, remedy: str | None = None) -> ShardliftError:
+        error = ShardliftError(f"stopped waiting after the timeout of {duration(self._timeout_s)}", remedy=remedy)
+        error.code, error.exit_code = "timeout", TIMED_OUT
+        return error

@@ -1,0 +1,35 @@
+"""How following a task or an upgrade path has ended."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from shardlift.cli.connection.client import Document
+from shardlift.cli.display.output import print_json
+
+TASK_FIELDS = ("task_id", "status", "nodes_total", "nodes_completed", "bytes_moved", "eta_s", "blocked_by", "steps")
+"""The documented fields of `upgrade --json` and `task watch --json`."""
+
+
+@dataclass(frozen=True, slots=True)
+class Outcome:
+    """`document`: the result for --json; None after a signal. `left_early`: the command stopped before the work did.
+
+    `error`: the fields `error` and `message`, after a timeout.
+    """
+
+    code: int
+    document: Document | None = None
+    left_early: bool = False
+    error: Document | None = None
+
+    def report(self, *, as_json: bool) -> int:
+        """Print the document if --json was given, and return the exit code."""
+        if as_json and self.document is not None:
+            print_json(self.document | (self.error or {}))
+        return self.code
+
+
+def add_task_fields(document: Document, task: Document | None) -> Document:
+    """Add the documented fields that the document lacks. They are null without a task."""
+    return document | {name: (task or {}).get(name) for name in TASK_FIELDS if name not in document}

@@ -1,0 +1,136 @@
+"""Follows the upgrade of a cluster, which may still be waiting for a snapshot, an earlier hop or another cluster."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+from shardlift.cli.connection.client import Client, Document
+from shardlift.cli.connection.session import Session
+from shardlift.cli.display.interruption import report_interruption
+from shardlift.cli.display.outcome import Outcome, add_task_fields
+from shardlift.cli.display.output import say
+from shardlift.cli.display.watch import find_upgrade_path, follow_task
+from shardlift.cli.display.watch_path import follow_upgrade_path
+from shardlift.errors import NotFoundError
+from shardlift.model import TaskStatus, UpgradePathStatus
+from shardlift.text.printed import command
+from shardlift.text.readable import release_name
+from shardlift.text.remedy import advise
+
+
+def follow_current_task(session: Session, ref: str, *, may_ask: bool) -> Outcome:
+    """Follow the task that `ref` identifies. For a cluster with a pending upgrade, wait for that upgrade's task."""
+    client = session.client()
+    try:
+        path = find_upgrade_path(client, ref)  # first, so that a task that starts meanwhile is found
+        task = _find_task(client, ref, path)
+    except KeyboardInterrupt:
+        again, end = command("shardlift task watch {}", ref), command("shardlift task abort {} --watch", ref)
+        return report_interruption(session, None, again, end, dict)
+    if path is not None and supersedes(path, task):
+        last_hop = None if session.until_approval else path["hop"] + 1
+        outcome = follow_in_turn(session, ref, may_ask=may_ask, last_hop=last_hop)
+        return _describe_as_task(client, outcome, path["hop"], last_hop)
+    assert task is not None, "a running path supersedes it"
+    return follow_started_task(session, task, may_ask=may_ask)
+
+
+def _find_task(client: Client, ref: str, path: Document | None) -> Document | None:
+    """Return the task. None if a cluster has none yet, because its upgrade path is about to start the first."""
+    try:
+        return client.get("tasks", ref)
+    except NotFoundError:
+        if path is None or path["status"] != UpgradePathStatus.RUNNING:
+            raise
+        return None
+
+
+def follow_started_task(session: Session, task: Document, *, may_ask: bool, since: int | None = None) -> Outcome:
+    """Follow the task. With `--until approval`, a later hop's canary can be the one to wait for."""
+    client = session.client()
+    path = find_upgrade_path(client, task["cluster_id"]) if session.until_approval else None
+    hops = [hop["task_id"] for hop in path["hops"]] if path and path["status"] == UpgradePathStatus.RUNNING else []
+    if task["task_id"] not in hops[:-1]:
+        return follow_task(session, task["task_id"], may_ask=may_ask, since=since)
+    outcome = follow_upgrade_path(session, task["cluster_id"], may_ask=may_ask)
+    return _describe_as_task(client, outcome, 0, None)
+
+
+def supersedes(path: Document, task: Document | None) -> bool:
+    """Return whether the cluster's latest task is only a predecessor of the task that this upgrade path was to start.
+
+    That includes a path that was aborted before its first task.
+    """
+    if task is not None and task["status"] == TaskStatus.RUNNING:
+        return False
+    if path["status"] != UpgradePathStatus.RUNNING:
+        return not path["hop"] and task is not None and task["created_at"] <= path["ended_at"]
+    started = path["hops"][: path["hop"]]
+    return path["hop"] < path["hops_total"] and all(hop["status"] == TaskStatus.SUCCESS for hop in started)
+
+
+def describe_pending(path: Document, ref: str) -> str:
+    """Return a sentence about an upgrade path that `supersedes` the latest task."""
+    target = release_name(path["hops"][-1]["to"] or path["hops"][-1]["image_id"])
+    if path["status"] != UpgradePathStatus.RUNNING:
+        return f"The latest upgrade, to {target}, was aborted before its first task."
+    return advise("An upgrade to {} is pending. To wait for its next task, run `shardlift task watch {}`", target, ref)
+
+
+def _describe_as_task(client: Client, outcome: Outcome, earlier_hops: int, last_hop: int | None) -> Outcome:
+    """Replace the path by its newest followed task. Without one, the path gets the documented task fields."""
+    path = outcome.document
+    if path is None:
+        return outcome
+    hop = min(path.get("hop", 0), last_hop or path.get("hop", 0))
+    if hop <= earlier_hops:
+        return replace(outcome, document=add_task_fields(path, None))
+    return replace(outcome, document=client.get("tasks", path["hops"][hop - 1]["task_id"], summary=True))
+
+
+def follow_in_turn(session: Session, ref: str, *, may_ask: bool, last_hop: int | None = None) -> Outcome:
+    """Follow the upgrade path of a cluster, and first those that it waits for. Without a server, nothing else would."""
+    client = session.client()
+    path = client.get("clusters", ref, "route")
+    if path["status"] == UpgradePathStatus.RUNNING and not path["hop"] and path.get("group_id"):
+        members = client.get("groups", path["group_id"])["clusters"]
+        before = members[: [one["cluster_id"] for one in members].index(path["cluster_id"])]
+        if outcome := follow_members(session, before, ref, may_ask=may_ask):
+            return (
+                outcome if outcome.document is None else replace(outcome, document=client.get("clusters", ref, "route"))
+            )
+    return follow_upgrade_path(session, ref, may_ask=may_ask, last_hop=last_hop)
+
+
+def follow_members(session: Session, members: Sequence[Document], last: str, *, may_ask: bool) -> Outcome | None:
+    """Follow each running path of a group. Return None once all have ended, and otherwise the outcome of the first.
+
+    It continues after an abort, because each later path ends only when a runner checks it.
+    """
+    client = session.client()
+    for one in members:
+        if not _runs(client, one):
+            continue
+        outcome = follow_upgrade_path(session, _ref(client, one), may_ask=may_ask, is_new=not one["route"]["hop"])
+        if outcome.left_early or _runs(client, one):
+            if last not in {one["name"], one["cluster_id"]}:
+                say(advise("to follow the whole group, run `shardlift route watch {}`", last))
+            return outcome
+    return None
+
+
+def _runs(client: Client, member: Document) -> bool:
+    """Return whether its path runs, or the task of its aborted path, which may have a node to bring back."""
+    path = client.get("clusters", member["cluster_id"], "route")
+    runs = any(one["status"] == UpgradePathStatus.RUNNING for one in (path, *path["hops"]))
+    return runs and path["route_id"] == member["route"]["route_id"]
+
+
+def _ref(client: Client, member: Document) -> str:
+    """Return the cluster's name for printed commands, or its id if another project has the same name."""
+    try:
+        client.get("clusters", member["name"], states=False)
+    except NotFoundError:
+        return str(member["cluster_id"])
+    return str(member["name"])

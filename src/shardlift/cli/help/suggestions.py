@@ -1,0 +1,40 @@
+"""Suggestions for words that work in other programs. Shardlift does not accept them, so they are no promise."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from shardlift.text.printed import command
+from shardlift.text.remedy import advise
+
+_MOVES = ("restart", "replace", "migrate")
+_RESTORE_ARGUMENTS = 2  # of `snapshot restore`
+
+
+def suggest_command(arguments: Sequence[str]) -> str:
+    """Return the remedy for a command line that could not be parsed."""
+    words = [one for one in arguments if not one.startswith("-")]
+    first, rest = words[:1], words[1:]
+    if "-h" in arguments or first == ["help"]:
+        topic = rest if first == ["help"] else words
+        return advise("run `{}`", command(" ".join(["shardlift", *["{}"] * len(topic), "--help"]), *topic))
+    if first == ["version"]:
+        return advise("run `shardlift --version`")
+    if first in (["logs"], ["log"]):
+        return advise(
+            "`shardlift task show {} --verbose` shows the sub-steps, and `shardlift audit list` shows all requests",
+            rest[0] if rest else "CLUSTER",
+        )
+    if words[:2] == ["task", "cancel"] or first == ["cancel"]:
+        return advise("run `shardlift task abort {}`", words[-1] if words[-1] != "cancel" else "CLUSTER")
+    if first == ["restore"] and len(rest) == _RESTORE_ARGUMENTS:
+        return advise(
+            "this command restores Shardlift's own backup; for indices, run `shardlift snapshot restore {} {}`", *rest
+        )
+    return _suggest_dry_run(first) if "--dry-run" in arguments else "add --help to see all options"
+
+
+def _suggest_dry_run(first: Sequence[str]) -> str:
+    if first and first[0] in _MOVES:
+        return "use --check for a dry run"
+    return advise("`shardlift check CLUSTER --to VERSION` is the dry run of an upgrade")

@@ -1,0 +1,153 @@
+"""Whether a cluster still needs the upgrade to a target. Unattended jobs rely on this, so unknown is never reached."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field, replace
+from enum import StrEnum, auto
+
+from shardlift.errors import EngineError, ShardliftError
+from shardlift.execution.backend import Backend
+from shardlift.hosts.kinds import kind_of
+from shardlift.model import Cluster, Image, NodeSeen, TaskKind, TaskStatus
+from shardlift.model.job import Job, JobKind, JobStatus
+from shardlift.store.jobs import JobStore
+from shardlift.store.store import Store
+from shardlift.store.upgrade_history import UpgradeRecord, list_upgrades
+from shardlift.text.readable import some
+from shardlift.text.remedy import Remedy, advise
+
+
+class TargetStatus(StrEnum):
+    """NEEDED: a start is the next step, although its checks can refuse it. REFUSED: an operator must decide."""
+
+    NEEDED = auto()
+    REACHED = auto()
+    RUNNING = auto()
+    REFUSED = auto()
+
+
+@dataclass(frozen=True, slots=True)
+class TargetState:
+    """`task_id` and `route_id` identify the upgrade that is running or has ended early."""
+
+    cluster: Cluster
+    target: Image
+    state: TargetStatus = TargetStatus.NEEDED
+    task_id: str | None = None
+    route_id: str | None = None
+    reason: str = ""
+    remedy: Remedy = field(default_factory=lambda: Remedy(""))
+
+
+async def read_target_state(store: Store, backend: Backend, cluster: Cluster, target: Image) -> TargetState:
+    """Read the cluster's history, then the versions that its nodes report."""
+    jobs = await JobStore(store.database).of_cluster(cluster.id, JobKind.UPGRADE)
+    upgrades = await list_upgrades(store.database, cluster.id)
+    reader = _Reader(backend, TargetState(cluster, target))
+    if job := next(filter(_is_unfinished, jobs), None):
+        return reader.judge_path(job, upgrades)
+    if upgrades and upgrades[0].is_unfinished:
+        return await reader.judge_unfinished(upgrades[0])
+    return await reader.judge_nodes() or reader.judge_history(jobs, upgrades)
+
+
+def _is_unfinished(job: Job) -> bool:
+    """A job outlasts its last task until a runner ends it."""
+    hop = job.last_hop
+    has_arrived = len(job.task_ids) == len(job.images) and hop is not None and hop.status is TaskStatus.SUCCESS
+    return job.status is JobStatus.RUNNING and not job.aborting and not has_arrived
+
+
+def _describe_early_end(upgrade: UpgradeRecord) -> str:
+    """Return the words that continue "the upgrade ...". Empty if it is running normally or has succeeded."""
+    if upgrade.rejected:
+        return "was rejected"
+    if upgrade.recovery is TaskKind.ROLLING_BACK:
+        return "was rolled back"
+    if upgrade.aborting and upgrade.status is not TaskStatus.SUCCESS:
+        return "was aborted"
+    return "" if upgrade.status in {TaskStatus.RUNNING, TaskStatus.SUCCESS} else "failed"
+
+
+@dataclass(frozen=True)
+class _Reader:
+    _backend: Backend
+    _needed: TargetState
+
+    def judge_path(self, job: Job, upgrades: Sequence[UpgradeRecord]) -> TargetState:
+        """With a different target, the start reports that the cluster is busy."""
+        if not self._is_target(job.images[-1]):
+            return self._needed
+        hop = next((one for one in upgrades if one.task_id == job.task_id), None)
+        if hop is not None and _describe_early_end(hop):
+            return replace(self._refuse_repetition(hop), route_id=job.id)
+        return replace(self._needed, state=TargetStatus.RUNNING, task_id=job.task_id, route_id=job.id)
+
+    async def judge_unfinished(self, upgrade: UpgradeRecord) -> TargetState:
+        if self._is_target(upgrade.image_id):
+            if _describe_early_end(upgrade):
+                return self._refuse_repetition(upgrade)
+            return replace(self._needed, state=TargetStatus.RUNNING, task_id=upgrade.task_id)
+        cluster = self._needed.cluster
+        if cluster.busy_with is not None or await self.judge_nodes() is None:
+            return self._needed
+        remedy = advise("retry or abort it; `shardlift status {}` shows it", cluster.name)
+        return self._refuse(f"{cluster.name} has an unfinished upgrade to a different target", remedy, upgrade.task_id)
+
+    async def judge_nodes(self) -> TargetState | None:
+        """Return None if a node needs the upgrade. For a node that does not respond, the recorded image counts."""
+        cluster, target = self._needed.cluster, self._needed.target
+        members: dict[str, NodeSeen] = {}
+        try:
+            async with self._backend.engine(cluster) as engine:
+                members = {one.name: one for one in await engine.nodes()}
+        except EngineError as error:
+            problem = f"the cluster is not responding: {error.message}"
+        else:
+            missing = [node.name for node in cluster.nodes if node.name not in members]
+            problem = f"{some(missing)} {'is' if len(missing) == 1 else 'are'} not in the cluster" if missing else ""
+        for node in cluster.nodes:
+            member = members.get(node.name)
+            if member is not None and (member.engine, member.version) != (target.engine, target.version):
+                return None
+            if (member is None or kind_of(cluster.driver).created) and not self._is_target(node.image_id):
+                return None
+        if not problem:
+            return replace(self._needed, state=TargetStatus.REACHED)
+        reason = f"Shardlift cannot verify that all nodes of {cluster.name} run {target.reference}, because {problem}"
+        return self._refuse(reason, advise("run `shardlift status {}`, and fix the problem", cluster.name))
+
+    def judge_history(self, jobs: Sequence[Job], upgrades: Sequence[UpgradeRecord]) -> TargetState:
+        """An upgrade path can be aborted before its last hop has a task."""
+        upgrade = next((one for one in upgrades if self._is_target(one.image_id)), None)
+        job = next((one for one in jobs if self._is_target(one.images[-1])), None)
+        if job and len(job.task_ids) < len(job.images) and (upgrade is None or upgrade.created_at < job.created_at):
+            return replace(self._refuse(self._describe_last("was aborted"), self._advise_new_start()), route_id=job.id)
+        return self._refuse_repetition(upgrade) if upgrade and _describe_early_end(upgrade) else self._needed
+
+    def _refuse_repetition(self, upgrade: UpgradeRecord) -> TargetState:
+        can_retry = upgrade.is_unfinished and upgrade.status is TaskStatus.FAILED and upgrade.recovery is None
+        retry = advise("fix the cause, then run `shardlift task retry {}`", upgrade.task_id)
+        remedy = retry if can_retry else self._advise_new_start()
+        return self._refuse(self._describe_last(_describe_early_end(upgrade)), remedy, upgrade.task_id)
+
+    def _describe_last(self, end: str) -> str:
+        return f"the last upgrade of {self._needed.cluster.name} to {self._needed.target.reference} {end}"
+
+    def _advise_new_start(self) -> Remedy:
+        name = self._needed.cluster.name
+        return advise("review `shardlift task list {}`. To try again, start the upgrade without --if-needed", name)
+
+    def _refuse(self, reason: str, remedy: Remedy, task_id: str | None = None) -> TargetState:
+        return replace(self._needed, state=TargetStatus.REFUSED, task_id=task_id, reason=reason, remedy=remedy)
+
+    def _is_target(self, image_id: str) -> bool:
+        """An adopted cluster has no images of its own, so any image of the same release is the target."""
+        cluster, target = self._needed.cluster, self._needed.target
+        if image_id == target.id or kind_of(cluster.driver).created:
+            return image_id == target.id
+        try:
+            return self._backend.target(cluster, image_id).reference == target.reference
+        except ShardliftError:  # it has left the catalog
+            return False

@@ -1,0 +1,91 @@
+"""Checks a resolved upgrade, as one task or as an upgrade path. Nothing here changes a cluster."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+
+from shardlift.errors import UsageError
+from shardlift.model import Cluster, Finding, Image, PlannedHop, TaskKind
+from shardlift.model.requests import Intent, upgrade_intent
+from shardlift.planning.advice.runbook import Action, runbook
+from shardlift.planning.rules.rule_input import blocks
+from shardlift.service.tasks.upgrade_resolution import ResolvedUpgrade
+from shardlift.work.admission import Admission, required_plan
+from shardlift.work.checking.check import check_intent, check_rules, require_checkable
+from shardlift.work.checking.earlier_tasks import with_usual_time
+from shardlift.work.checking.path_check import check_hops
+from shardlift.work.checking.reports import CheckReport, HopReport
+from shardlift.work.checking.threads import in_thread_if_large
+from shardlift.work.snapshots import Snapshots
+
+
+@dataclass(frozen=True)
+class UpgradeChecker:
+    """The caller has checked the permissions. A rehearsal copies the image to the hosts, and removes it again."""
+
+    _admission: Admission
+    _snapshots: Snapshots
+
+    async def check(self, upgrade: ResolvedUpgrade, *, as_path: bool) -> tuple[HopReport, ...]:
+        """Return a report for each hop. Without `as_path`, a single hop leads straight to the target.
+
+        Raises BusyError during a task, and RefusedError if there is no upgrade path or the cluster is unreachable.
+        """
+        cluster, request, admission = upgrade.cluster, upgrade.request, self._admission
+        images = upgrade.require_hops() if as_path else (upgrade.target,)
+        require_checkable(cluster)
+        hosts = admission.backend.hosts(cluster)
+        intent = upgrade_intent(cluster, request, snapshot_first=request.snapshot)
+        intent = await with_usual_time(admission.store, cluster, replace(intent, rehearse=False))
+        # A task that needs several hops is refused, so its rehearsal would only delay the check of the path.
+        rehearses = bool(request.rehearse) and hosts.inspects and (as_path or len(upgrade.hops) <= 1)
+        if not as_path:
+            check = await self._check_first_hop(cluster, images[0], replace(intent, rehearse=rehearses))
+            hop = PlannedHop(cluster.engine, cluster.version, images[0])
+            return (HopReport(hop, await self._add_snapshot_findings(upgrade, check), 0),)
+        check, rule_input = await check_rules(admission.backend, admission.clock, cluster, images[0], intent)
+        if rehearses:
+            check = await self._check_first_hop(cluster, images[0], replace(intent, rehearse=True))
+        return await check_hops(await self._add_snapshot_findings(upgrade, check), rule_input, images, hosts)
+
+    async def _check_first_hop(self, cluster: Cluster, image: Image, intent: Intent) -> CheckReport:
+        admission = self._admission
+        if intent.rehearse:
+            return await admission.rehearse(cluster, image, intent)
+        with admission.activities.recording(cluster.id):
+            return await check_intent(admission.backend, admission.clock, cluster, image, intent)
+
+    async def _add_snapshot_findings(self, upgrade: ResolvedUpgrade, check: CheckReport) -> CheckReport:
+        found = await self.find_snapshot_obstacles(upgrade)
+        if not found:
+            return check
+        restart = check.with_downtime and _block(check.with_downtime, found)
+        return replace(_block(check, found), with_downtime=restart)
+
+    async def find_snapshot_obstacles(self, upgrade: ResolvedUpgrade) -> tuple[Finding, ...]:
+        """Return what would prevent the requested snapshot. Its turn may come at night, when nobody is watching."""
+        error = await self._snapshots.obstacle(upgrade.cluster) if upgrade.request.snapshot else None
+        if error is None:
+            return ()
+        reason, remedy = "the pre-upgrade snapshot cannot start", error.remedy or "repair the repository"
+        name = upgrade.cluster.name
+        return (blocks(name, reason=reason, evidence=error.message, remedy=remedy, rule="snapshot_possible"),)
+
+    async def write_runbook(self, upgrade: ResolvedUpgrade) -> tuple[Action, ...]:
+        """Return one task as requests and commands for an operator. Raises RefusedError if a rule blocks it."""
+        cluster, request, admission = upgrade.cluster, upgrade.request, self._admission
+        intent = upgrade_intent(cluster, request, snapshot_first=request.policy.downtime)  # its first action
+        report, rule_input = await check_rules(admission.backend, admission.clock, cluster, upgrade.target, intent)
+        plan = required_plan(cluster, upgrade.target, report, TaskKind.UPGRADING)
+        if any(node.spare for node in plan.nodes):
+            raise UsageError(
+                "a runbook cannot use spare nodes, because only Shardlift can add them",
+                field="strategy",
+                value=str(plan.strategy),
+                remedy="choose the strategy in_place or drain",
+            )
+        return await in_thread_if_large(rule_input.seen, runbook, rule_input, plan)
+
+
+def _block(check: CheckReport, findings: tuple[Finding, ...]) -> CheckReport:
+    return replace(check, findings=(*check.findings, *findings), plan=None)

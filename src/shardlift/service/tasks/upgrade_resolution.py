@@ -1,0 +1,69 @@
+"""Resolves an upgrade request against the cluster as it is now. Every check and every start begins here."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from shardlift.errors import UsageError
+from shardlift.execution.backend import Backend
+from shardlift.model import Cluster, Image
+from shardlift.model.requests import UpgradeKind, UpgradeRequest, choose_upgrade_kind
+from shardlift.service.tasks.upgrade_types import require_type, usual_target
+from shardlift.work.checking.path_check import find_hops, make_no_path_error
+
+
+@dataclass(frozen=True, slots=True)
+class ResolvedUpgrade:
+    """A request with its cluster and its images. `hops` is empty if no upgrade path leads to the target."""
+
+    request: UpgradeRequest
+    cluster: Cluster
+    target: Image
+    hops: tuple[Image, ...]
+
+    @property
+    def kind(self) -> UpgradeKind:
+        """The kind for this cluster alone. Without an upgrade path it is a task, whose rules explain why."""
+        request = self.request
+        return choose_upgrade_kind(clusters=1, hops=len(self.hops), via=request.via, snapshot=request.snapshot)
+
+    @property
+    def needs_path(self) -> bool:
+        """Whether a check must cover an upgrade path. A snapshot does not change that."""
+        kind = choose_upgrade_kind(clusters=1, hops=len(self.hops), via=self.request.via, snapshot=False)
+        return kind is UpgradeKind.PATH
+
+    def require_hops(self) -> tuple[Image, ...]:
+        """Return the hops. Raises RefusedError if there are none."""
+        if not self.hops:
+            raise make_no_path_error(self.cluster, self.target, self.request.via)
+        return self.hops
+
+
+def resolve_images(backend: Backend, cluster: Cluster, request: UpgradeRequest) -> ResolvedUpgrade:
+    """Find the target and the hops for the cluster's versions. Raises NotFoundError and UsageError.
+
+    A request without an image selects the latest version within one hop.
+    """
+    catalog = backend.images()
+    target = backend.target(cluster, request.image or usual_target(cluster, catalog))
+    if request.upgrade_type is not None:
+        require_type(cluster, target, request.upgrade_type, catalog)
+    via = [backend.target(cluster, ref) for ref in request.via]
+    return ResolvedUpgrade(request, cluster, target, find_hops(cluster, target, via, catalog))
+
+
+def require_group(clusters: Sequence[Cluster]) -> None:
+    """Raise UsageError unless these are different clusters of one project. Each shows the name of the one before it."""
+    seen: set[str] = set()
+    for one in clusters:
+        if one.id in seen:
+            raise UsageError(f"cluster {one.name} is listed twice", field="clusters", remedy="list each cluster once")
+        if one.project_id != clusters[0].project_id:
+            raise UsageError(
+                f"the clusters {clusters[0].name} and {one.name} are in different projects",
+                field="clusters",
+                remedy="upgrade each project's clusters as a separate group",
+            )
+        seen.add(one.id)

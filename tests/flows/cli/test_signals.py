@@ -1,0 +1,106 @@
+"""Without a server, SIGTERM and `--timeout` leave no node down. After `kill -9`, every view says what is down."""
+
+from __future__ import annotations
+
+import re
+import signal
+import sys
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from subprocess import PIPE, Popen
+
+import pytest
+
+from tests.support.quick_start import started
+
+TO = ("--to", "opensearch:3.4.0")
+UPGRADE = ("upgrade", "books", *TO, "--if-needed", "--watch")
+
+
+@pytest.fixture
+def slow(shardlift, monkeypatch: pytest.MonkeyPatch):
+    """The command line on a home with a cluster whose nodes stay down for seconds."""
+    monkeypatch.setenv("SHARDLIFT_CLUSTER_LEASE_S", "60")  # a busy machine must not let it run out
+    shape = ("--image", "opensearch:2.19.4", "--driver", "sim", "--data", "1MiB", "--strategy", "in_place")
+    assert shardlift("cluster", "create", "books", *shape, "--speed", "5")[0] == 0
+    return shardlift
+
+
+def list_versions(shardlift) -> list[str]:
+    return sorted(node["version"] or "down" for node in shardlift("status", "books", "--json")[1]["nodes"])
+
+
+@pytest.mark.parametrize("later", [signal.SIGTERM, signal.SIGHUP], ids=lambda one: one.name)
+def test_sigterm_brings_the_node_back_whatever_follows_it(slow, later: signal.Signals) -> None:
+    """`timeout` sends SIGTERM twice, and systemd adds SIGHUP at the end of a login session."""
+    with started(*UPGRADE) as command:
+        command.says(": stopped")
+        command.send_signal(signal.SIGTERM)
+        command.says("back into the cluster first")
+        command.send_signal(later)
+        assert command.wait(120) == 143
+    assert list_versions(slow) == ["2.19.4", "2.19.4", "3.4.0"]
+
+
+def test_sigterm_works_in_a_background_job_that_ignores_sigint(slow) -> None:
+    words = ["sh", "-c", 'trap "" INT; exec "$@"', "sh", sys.executable, "-m", "shardlift", *UPGRADE, "--downtime"]
+    with Popen(words, stderr=PIPE, text=True) as command:
+        next(line for line in command.stderr if ": stopped" in line)
+        command.terminate()
+        assert (command.communicate(timeout=120)[0], command.returncode) == (None, 143)
+    assert list_versions(slow) == ["3.4.0"] * 3
+
+
+def test_a_timeout_brings_the_node_back_and_prints_the_task(slow) -> None:
+    with started(*UPGRADE) as command:
+        command.says(": stopped")
+        command.send_signal(signal.SIGINT)
+        command.says("Press Ctrl-C again")
+        command.send_signal(signal.SIGINT)
+        assert command.wait(60) == 130
+    assert "down" in list_versions(slow)
+    code, task, _ = slow(*UPGRADE, "--timeout", "0.1s", "--json")
+    assert (code, task["error"], task["status"], task["changed"]) == (6, "timeout", "RUNNING", True)
+    assert list_versions(slow) == ["2.19.4", "2.19.4", "3.4.0"]
+
+
+@pytest.mark.parametrize("options", [(), ("--downtime", "--snapshot")])
+def test_after_a_kill_every_view_starts_with_the_missing_process(slow, tmp_path: Path, options) -> None:
+    with started(*UPGRADE, *options) as command:
+        command.says(": stopped")
+        command.kill()
+    stopped = slow("task", "show", "books", "--json")[1]["current_nodes"][0]
+    assert slow("fault", "add", "books", "dies", "--node", stopped)[0] in {0, 2}, "2: it has not been started yet"
+    status = slow("status", "books", "--json")[1]
+    assert (status["interrupted"], status["summary"]["state"]) == (True, "trouble"), "its lease has not expired yet"
+    views = [("status",), ("status", "books"), ("task", "show", "books"), ("task", "show", "books", "--verbose")]
+    views += [("task", "list", "books"), ("cluster", "show", "books"), ("cluster", "list")]
+    for view in (*views, *[("route", "show", "books")] * bool(options)):
+        out = slow(*view)[1]
+        assert re.search(r"(?i)no process is running", "".join(out.splitlines()[:2])), out
+        assert re.search(r"books-ess-esn-\d-1.* (is|are) down", out), out
+        assert not re.search(r"(?i)upgrading|installing|as expected|as planned", out), out
+    code, error, _ = slow("check", "books", "--json")
+    assert (code, error["message"].startswith("no process is running"), len(error["commands"])) == (5, True, 1)
+    assert slow("task", "report", "books", str(tmp_path / "report.html"))[0] == 0
+    assert "No process is running" in (tmp_path / "report.html").read_text()
+
+
+def test_a_command_that_waits_for_a_window_counts_as_running_the_task(slow) -> None:
+    """It does not hold the cluster lease meanwhile."""
+    closed = f"{datetime.now(UTC) + timedelta(days=3):%a} 01:00-02:00 UTC"
+    with started(*UPGRADE, "--window", closed) as command:
+        command.says("waiting for its maintenance window")
+        assert slow("status", "books", "--json")[1]["summary"]["state"] == "waiting"
+        command.send_signal(signal.SIGTERM)
+        assert command.wait(60) == 143
+    assert slow("status", "books", "--json")[1]["interrupted"] is True
+
+
+def test_with_a_server_a_timeout_only_ends_the_command(slow, fast_home: Path) -> None:
+    with started("serve", "--port", "0") as server:
+        server.says("serving")
+        code, task, err = slow(*UPGRADE, "--timeout", "3s", "--json")
+        assert (code, task["error"], "the server continues the task" in err) == (6, "timeout", True)
+        assert slow("task", "show", "books", "--json")[1]["interrupted"] is False
+    assert not (fast_home / "shardlift.runners").exists()

@@ -1,0 +1,54 @@
+"""Runs a command without a server, and interrupts it when a sub-step starts. No poll could hit the short ones.
+
+Arguments: `sigterm`, `timeout` or `kill`, the sub-step's order, a node to pass over, and then the command's own words.
+`kill` comes after the sub-step's effect, before the journal has its result.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+from shardlift.cli import main as cli
+from shardlift.cli.connection.session import Session
+from shardlift.model import Cluster
+from shardlift.server.backends import Backends
+
+_TIMEOUT_S = 900
+
+
+def run_interrupted(home: Path, how: str, order: int, *words: str, but: str = "") -> tuple[int, str]:
+    """Return the exit code, and the node at which the command was interrupted."""
+    ended = subprocess.run(
+        [sys.executable, "-m", __name__, how, str(order), but, *words], env=os.environ | {"SHARDLIFT_HOME": str(home)},
+        stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=_TIMEOUT_S, check=False,
+    )  # fmt: skip
+    print(f"---- {how} at sub-step {order}\n{ended.stderr}")
+    return ended.returncode, ended.stdout.strip()
+
+
+def main() -> None:
+    how, order, but = sys.argv[1:4]
+    del sys.argv[1:4]
+    session, interrupted = Session(), []
+
+    def interrupt(_backends: Backends, _cluster: Cluster, what: str, node: str, step: int) -> None:
+        if (what, step) != ("acted" if how == "kill" else "begun", int(order)) or node == but or interrupted:
+            return
+        interrupted.append(node)
+        print(node, flush=True)
+        if how == "timeout":
+            session.deadline.start(0)
+        else:
+            os.kill(os.getpid(), signal.SIGKILL if how == "kill" else signal.SIGTERM)
+
+    Backends.on_step_event = interrupt  # real hosts do not use this hook
+    cli.Session = lambda: session
+    cli.main()
+
+
+if __name__ == "__main__":
+    main()

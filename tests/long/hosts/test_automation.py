@@ -1,0 +1,88 @@
+"""Upgrades of real hosts that CI jobs and playbooks drive, without a server."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from shardlift.model import SubStep
+from tests.hosts.books import VERSION, Books
+from tests.hosts.fake_cluster import TARGET, create_fake_cluster
+from tests.hosts.full_cluster import register_repository
+from tests.hosts.interrupted_command import run_interrupted
+from tests.hosts.interruptions import interrupt_and_finish, list_down_hosts
+from tests.hosts.operators import Operator
+from tests.hosts.rack import Rack
+from tests.hosts.upgrades import adopt, log_in, start_times, versions_of
+from tests.support.scripting_page import list_jobs, run_playbook, run_script
+
+_DOCUMENTS = 20
+
+
+@pytest.mark.parametrize("step", SubStep, ids=lambda step: step.name.lower())
+def test_sigterm_and_a_timeout_in_this_sub_step_leave_no_node_down(
+    step: SubStep, rack: Rack, tmp_path: Path, fast_home: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Uses the fake engine."""
+    books = create_fake_cluster(rack, tmp_path)
+    interrupt_and_finish(books, TARGET, fast_home, monkeypatch, sigterm=step, timeout=step)
+
+
+def test_sigterm_brings_back_a_node_that_a_killed_command_has_stopped(
+    rack: Rack, tmp_path: Path, fast_home: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The repeated shutdown starts with an empty progress, as if the node were still running."""
+    books = create_fake_cluster(rack, tmp_path)
+    log_in(books, monkeypatch)
+    adopt(books, fast_home)
+    upgrade = ("upgrade", "books", "--to", TARGET, "--no-canary", "--no-rehearse", "--if-needed", "--watch")
+    _, node = run_interrupted(fast_home, "kill", SubStep.NODE_SHUTDOWN, *upgrade)
+    assert list_down_hosts(books) == [node]
+    status = Operator(books, fast_home).run("status", "books")
+    assert f"No process is running the upgrade of books, and {node} is down" in status
+    assert run_interrupted(fast_home, "sigterm", SubStep.NODE_SHUTDOWN, *upgrade) == (143, node)
+    assert list_down_hosts(books) == []
+
+
+def test_real_nodes_rejoin_after_sigterm_and_a_timeout(
+    books: Books, fast_home: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    books.ready()
+    steps = {"sigterm": SubStep.NODE_REPLACEMENT, "timeout": SubStep.NODE_START}
+    interrupt_and_finish(books, TARGET, fast_home, monkeypatch, **steps)
+
+
+@pytest.fixture
+def adopted(books: Books, fast_home: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Books:
+    """Real OpenSearch nodes with documents and a snapshot repository."""
+    books.ready()
+    for number in range(_DOCUMENTS):
+        books.call("PUT", f"/books/_doc/{number}?refresh=true", {"title": f"book {number}"}).raise_for_status()
+    register_repository(books, tmp_path.name)
+    log_in(books, monkeypatch)
+    adopt(books, fast_home)
+    return books
+
+
+def assert_upgraded(books: Books) -> None:
+    assert versions_of(books) == [TARGET] * len(books.hosts)
+    assert books.call("GET", "/books/_count").json()["count"] == _DOCUMENTS
+
+
+def test_the_playbook_of_the_manual_reports_changed_and_then_ok(
+    adopted: Books, fast_home: Path, tmp_path: Path
+) -> None:
+    assert run_playbook(fast_home, tmp_path) == {"ok": 1, "changed": 1, "failed": 0}
+    assert_upgraded(adopted)
+    started = start_times(adopted)
+    assert run_playbook(fast_home, tmp_path) == {"ok": 1, "changed": 0, "failed": 0}
+    assert start_times(adopted) == started
+
+
+def test_the_pipeline_of_the_manual_upgrades_the_cluster(adopted: Books, fast_home: Path, tmp_path: Path) -> None:
+    for name, script in list_jobs().items():
+        if name == "approve":
+            assert sorted(versions_of(adopted)) == [VERSION, VERSION, TARGET]
+        print(run_script(script, fast_home, tmp_path))
+    assert_upgraded(adopted)

@@ -1,0 +1,19 @@
+"""Without a server, SIGTERM and `--timeout` leave no node down. Uses the fake engine."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from shardlift.model import SubStep
+from tests.hosts.fake_cluster import TARGET, create_fake_cluster
+from tests.hosts.interruptions import interrupt_and_finish
+from tests.hosts.rack import Rack
+
+
+def test_an_interrupted_upgrade_leaves_no_node_down_and_the_same_command_finishes_it(
+    rack: Rack, tmp_path: Path, fast_home: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    books, steps = create_fake_cluster(rack, tmp_path), (SubStep.NODE_REPLACEMENT, SubStep.NODE_START)
+    interrupt_and_finish(books, TARGET, fast_home, monkeypatch, sigterm=steps[0], timeout=steps[1])

@@ -1,0 +1,59 @@
+"""Approval is the point of no return. Without a snapshot, the start warns and the web UI asks again."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from datetime import timedelta
+
+import pytest
+
+from shardlift.background.loops import Loops, running
+from shardlift.model import WaitKind
+from shardlift.planning.snapshots import LastSnapshots
+from shardlift.summary.way_back import describe_point_of_no_return, describe_snapshot_gap
+from tests.support.api.api_world import NEW, World
+from tests.support.api.page_client import with_token
+from tests.support.clusters.samples import START
+
+pytestmark = pytest.mark.asyncio(loop_scope="session")
+
+
+async def reach_canary(world: World) -> tuple[str, list[str]]:
+    """Return the task's ID and the warnings of its start."""
+    body = {"image": NEW, "policy": {"canary": True}}
+    started = (await world.call("POST", f"/api/v1/clusters/{world.cluster.id}/upgrade", body=body)).json()
+    service, task = world.service, await world.service.task(started["task_id"])
+    async with running(service, service.runner(mine=lambda one: one == world.cluster.id), Loops.RUNNER):
+        while task.waits is None or task.waits.kind is not WaitKind.APPROVAL:
+            task = await service.wait_task(task.id, task.revision, 5)
+    return task.id, started["snapshot_warnings"]
+
+
+async def test_without_a_snapshot_the_web_ui_asks_again(world: World) -> None:
+    task_id, warnings = await reach_canary(world)
+    browser, url = await with_token(world.api, world.mine.token), f"/tasks/{task_id}"
+    assert (len(warnings), f'href="{url}/approve"' in (await browser.get(url)).text) == (1, True)
+    assert 'name="sure"' in (await browser.get(f"{url}/approve")).text
+    assert (await browser.press(f"{url}/do/approve")).status_code == 400
+    assert (await world.service.task(task_id)).approved is False
+    assert (await browser.press(f"{url}/do/approve", sure="yes")).status_code == 303
+    assert (await world.service.task(task_id)).approved is True
+
+
+async def test_with_a_snapshot_one_click_approves(world: World) -> None:
+    await world.service.snapshots.create(world.cluster, "before")
+    while (await world.service.snapshots.find(world.cluster, "before")).seen.ended_at is None:
+        await world.service.clock.sleep(0.02)
+    task_id, warnings = await reach_canary(world)
+    browser, url = await with_token(world.api, world.mine.token), f"/tasks/{task_id}"
+    page = (await browser.get(url)).text
+    assert (warnings, f'action="{url}/do/approve"' in page, "The last usable snapshot is" in page) == ([], True, True)
+    assert (await browser.press(f"{url}/do/approve")).status_code == 303
+    assert (await world.service.task(task_id)).approved is True
+
+
+async def test_only_a_complete_snapshot_counts() -> None:
+    complete = LastSnapshots(2, (), "books", START - timedelta(days=3))
+    unusable = (None, LastSnapshots(2, None), replace(complete, missing=("logs",)), LastSnapshots(1, ("books",)))
+    assert [bool(describe_snapshot_gap(one)) for one in (complete, *unusable)] == [False, True, True, True, True]
+    assert "3 days old" in describe_point_of_no_return(complete, START)

@@ -1,0 +1,30 @@
+"""The manual in the web UI."""
+
+from __future__ import annotations
+
+import re
+
+import pytest
+
+from shardlift.config.manual import pages
+from tests.support.api.api_world import World
+from tests.support.api.page_client import with_token
+
+pytestmark = pytest.mark.asyncio(loop_scope="session")
+
+
+async def test_each_link_of_the_manual_leads_to_a_page_and_a_heading(world: World) -> None:
+    browser = await with_token(world.api, world.mine.token)
+    shown = {f"/help/{name}": (await browser.get(f"/help/{name}")).raise_for_status().text for name in pages()}
+    assert 'href="/help/scripting"' in (await browser.get("/help")).text
+    for url, html in shown.items():
+        article = html.partition("<article")[2].partition("</article>")[0]
+        assert ("<img" in article, " style=" in article, "generated:" in article) == (False, False, False), url
+        for page, heading in re.findall(r'href="(?!https://)([^"#]*)#?([^"]*)"', article):
+            assert not heading or f'id="{heading}"' in shown[page or url], (url, page, heading)
+            assert (page or url) in shown
+
+
+@pytest.mark.parametrize("name", ["none", "..%2FCONTRIBUTING", "%2Fetc%2Fpasswd", "aliases.toml"])
+async def test_only_pages_of_the_manual_are_served(world: World, name: str) -> None:
+    assert (await (await with_token(world.api, world.mine.token)).get(f"/help/{name}")).status_code == 404

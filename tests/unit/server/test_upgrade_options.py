@@ -1,0 +1,236 @@
+"""Every upgrade option, through every entry point: it reaches the rules or the stored job, or the caller is told."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass, field, fields
+from itertools import count
+from typing import Any
+
+import pytest
+
+from shardlift.cli.connection.session import Session
+from shardlift.cli.main import run
+from shardlift.model import Cluster, Policy, Strategy
+from shardlift.model.job import JobKind
+from shardlift.model.requests import RULE_FLAGS, Intent, UpgradeRequest
+from shardlift.planning.rules.rule_input import RuleInput
+from shardlift.service.clusters import existing
+from shardlift.store.jobs import JobStore
+from shardlift.work.checking import check
+from tests.support.api.api_world import NEW, World, add_cluster
+from tests.support.api.page_client import Browser, entered, page_link
+from tests.support.clusters.rest_cluster import Member, RestCluster, serving
+
+pytestmark = pytest.mark.asyncio(loop_scope="session")
+
+_VIA, _WINDOW = "opensearch:3.3.2", "mon 01:00-02:00 UTC"
+_NUMBERS = count()
+
+
+@dataclass(frozen=True)
+class Option:
+    """How each interface spells an option; None if it does not offer it.
+
+    `in_check` tests what the rules received. `only_starts`: it has no meaning for a check.
+    """
+
+    words: tuple[str, ...] | None
+    body: Mapping[str, object] | None
+    form: Mapping[str, str] | None
+    in_check: Callable[[Intent, RuleInput], object] = lambda _intent, _rules: False
+    css: Mapping[str, object] | None = None
+    only_starts: bool = False
+
+
+def make_flag(name: str) -> Option:
+    css = {"backup_check": {"indices_backup_check": True}, "load_check": {"cluster_load_check": True}}.get(name)
+    words = (f"--{name.replace('_', '-')}",)
+    return Option(words, {name: True}, {name: "yes"}, lambda _, rules: getattr(rules, name), css=css)
+
+
+OPTIONS = {name: make_flag(name) for name in RULE_FLAGS} | {
+    "strategy": Option(
+        ("--strategy", "drain"), {"strategy": "drain"}, {"strategy": "drain"},
+        lambda _, rules: rules.strategy is Strategy.DRAIN,
+    ),
+    "batch_size": Option(
+        ("--batch-size", "2"), {"batch_size": 2}, {"batch_size": "2"}, lambda _, rules: rules.batch_size == 2,
+        css={"batch_size": 2},
+    ),
+    "via": Option(("--via", _VIA), {"via": [_VIA]}, None, lambda _, rules: rules.image.reference == _VIA),
+    "snapshot": Option(("--snapshot",), {"snapshot": True}, {"snapshot": "yes"}, lambda _, rules: rules.snapshot_first),
+    "reindex": Option(("--reindex",), {"reindex": True}, None, only_starts=True),
+    "rehearse": Option(
+        ("--no-rehearse",), {"rehearse": False}, {"unrehearsed": "yes"}, lambda intent, _: intent.rehearse is False,
+        only_starts=True,
+    ),
+    "upgrade_type": Option(None, {"upgrade_type": "same"}, None, css={"upgrade_type": "cross-engine"}),
+    "agency": Option(None, None, None, lambda intent, _: intent.agency == "ours", css={"agency": "ours"}),
+    "canary": Option(("--canary",), {"policy": {"canary": True}}, {"canary": "yes"}, lambda _, rules: rules.canary),
+    "gates": Option(
+        ("--gate", "heap_percent=90"), {"policy": {"gates": {"heap_percent": 90}}}, {"heap_percent": "90"},
+        lambda intent, _: intent.policy.gates,
+    ),
+    "windows": Option(
+        ("--window", _WINDOW), {"policy": {"windows": [_WINDOW]}}, {"window": _WINDOW},
+        lambda intent, _: intent.policy.windows,
+    ),
+    "downtime": Option(
+        ("--downtime",), {"policy": {"downtime": True}}, {"downtime": "yes", "planned_downtime": "yes"},
+        lambda _, rules: rules.downtime,
+    ),
+    "by_hand": Option(("--by-hand",), {"policy": {"by_hand": True}}, None, lambda _, rules: rules.operated),
+    "host_command": Option(
+        ("--host-command", "/none"), {"policy": {"host_command": ["/none"]}}, None, lambda _, rules: rules.operated
+    ),
+}  # fmt: skip
+
+
+async def test_each_field_of_the_request_is_an_option_here() -> None:
+    declared = {one.name for kind in (UpgradeRequest, Policy) for one in fields(kind)}
+    internal, of_restarts = {"cluster_id", "image", "policy", "needs_batches"}, {"script", "reboot"}
+    assert declared - internal - of_restarts == OPTIONS.keys()
+
+
+@dataclass
+class Caller:
+    """Each method sends one option, and returns whether it was refused or reported as ignored. None: not offered."""
+
+    world: World
+    url: str
+    capsys: pytest.CaptureFixture[str]
+    cluster: Cluster = field(init=False)
+
+    async def send_cli(self, option: Option, *words: str) -> bool | None:
+        if option.words is None:
+            return None
+        given = [{"C": self.cluster.name, "URL": self.url}.get(word, word) for word in words]
+        application = _Application(self.world, asyncio.get_running_loop())
+        code = await asyncio.to_thread(run, [*given, "--to", NEW, *option.words, "--json"], Session(application))
+        return code == 2 or f"{option.words[0]} has no effect" in self.capsys.readouterr().err
+
+    async def send_native(self, option: Option, path: str) -> bool | None:
+        if option.body is None:
+            return None
+        more = {"groups": {"clusters": [self.cluster.id]}, "checks": {"urls": [self.url]}}.get(
+            path.partition("/")[0], {}
+        )
+        body = json.dumps({"image": NEW, **more, **option.body}).encode()
+        status, text = await send_as_owner(
+            self.world, "POST", f"/api/v1/{path.replace('C', f'clusters/{self.cluster.id}')}", body
+        )
+        return status == 400 or next(iter(option.body)) in json.loads(text).get("ignored_fields", ())
+
+    async def send_form(self, option: Option, path: str) -> bool | None:
+        if option.form is None:
+            return None
+        browser = await entered(self.world.api, await page_link(self.world.api, self.world.api.app.state.owner_token))
+        page = f"/clusters/{self.cluster.id}/upgrade"
+        if path == "plan":
+            html = (await browser.get(f"{page}/report", params={"image": NEW, **option.form})).text
+            assert "Plan for" in html
+            form = (await browser.get(page, params={"image": NEW})).text
+            assert f'name="{next(iter(option.form))}"' in form, "add it to check.html"
+            return False
+        return (await browser.press(page, image=NEW, chosen="yes", **option.form)).status_code == 400
+
+    async def send_css(self, option: Option, path: str) -> bool | None:
+        if option.css is None:
+            return None
+        body = {"target_image_id": self.world.target.id, "upgrade_type": "cross", "indices_backup_check": False}
+        path = f"/v1.0/{self.cluster.project_id}/clusters/{self.cluster.id}/{path}"
+        return (await self.world.call("POST", path, body=body | dict(option.css))).status_code == 400
+
+
+async def send_as_owner(world: World, method: str, path: str, body: bytes | None) -> tuple[int, bytes]:
+    headers = {"X-Auth-Token": world.api.app.state.owner_token, "X-Shardlift-User": "root"}
+    response = await Browser(world.api).request(method, path, content=body, headers=headers | {"accept": "*/*"})
+    return response.status_code, response.content
+
+
+@dataclass
+class _Application:
+    """Lets a command in another thread call the API."""
+
+    world: World
+    loop: asyncio.AbstractEventLoop
+    name: str = "the test's server"
+
+    def send(self, method: str, path: str, body: bytes | None) -> tuple[int, bytes]:
+        return asyncio.run_coroutine_threadsafe(send_as_owner(self.world, method, path, body), self.loop).result()
+
+    def send_slow(self, path: str, body: bytes, _meanwhile: Callable[[], None]) -> tuple[int, bytes]:
+        return self.send("POST", path, body)
+
+
+# The method, its arguments, and whether it starts an upgrade.
+ENTRY_POINTS: dict[str, tuple[Any, ...]] = {
+    "check": (Caller.send_cli, ("check", "C"), False),
+    "check URL": (Caller.send_cli, ("check", "URL"), False),
+    "upgrade --commands": (Caller.send_cli, ("upgrade", "C", "--commands"), False),
+    "upgrade": (Caller.send_cli, ("upgrade", "C", "--yes"), True),
+    "upgrade --if-needed": (Caller.send_cli, ("upgrade", "C", "--yes", "--if-needed"), True),
+    "upgrade --via": (Caller.send_cli, ("upgrade", "C", "--yes", "--via", "opensearch:2.19.6"), True),
+    "upgrade --snapshot": (Caller.send_cli, ("upgrade", "C", "--yes", "--snapshot"), True),
+    **{path: (Caller.send_native, (path,), False) for path in ("C/checks", "C/plan", "C/runbook", "C/route/checks")},
+    **{path: (Caller.send_native, (path,), False) for path in ("groups/checks", "checks")},
+    **{path: (Caller.send_native, (path,), True) for path in ("C/upgrade", "C/route", "groups")},
+    "web plan": (Caller.send_form, ("plan",), False),
+    "web start": (Caller.send_form, ("start",), True),
+    "CSS": (Caller.send_css, ("inst-type/all/image/upgrade",), True),
+}
+
+
+@pytest.fixture
+def checked(monkeypatch: pytest.MonkeyPatch) -> list[tuple[Intent, RuleInput]]:
+    """Record what reaches the rules. No response shows all of it."""
+    records, build = [], check.build_rule_input
+
+    async def record(*arguments: Any) -> RuleInput:
+        records.append((arguments[-1], await build(*arguments)))
+        return records[-1][1]
+
+    for module in (check, existing):
+        monkeypatch.setattr(module, "build_rule_input", record)
+    return records
+
+
+@pytest.fixture
+def url() -> Iterator[str]:
+    with serving(RestCluster([Member(f"data-{at}") for at in range(3)])) as address:
+        yield address
+
+
+@pytest.mark.parametrize("entry_point", ENTRY_POINTS)
+async def test_no_option_is_silently_ignored(entry_point: str, world: World, url: str, checked: list, capsys) -> None:
+    (send, arguments, starts), caller = ENTRY_POINTS[entry_point], Caller(world, url, capsys)
+    ignored, applied = [], []
+    for name, option in OPTIONS.items():
+        if option.only_starts and not starts:
+            continue
+        if starts or not hasattr(caller, "cluster"):
+            caller.cluster = await add_cluster(world.api, world.mine, f"options-{next(_NUMBERS)}", "az-a")
+        checked.clear()
+        is_told = await send(caller, option, *arguments)
+        jobs = await JobStore(world.service.store.database).of_cluster(caller.cluster.id, JobKind.UPGRADE)
+        if has_arrived(name, option, checked, jobs, world):
+            applied.append(name)
+        elif is_told is False:
+            ignored.append(name)
+    assert ignored == []
+    assert {"backup_check", "load_check", "batch_size"} <= set(applied), "an entry point must not refuse everything"
+
+
+def has_arrived(name: str, option: Option, checked: list, jobs: tuple, world: World) -> bool:
+    """A job runs long after its check, so what it stores counts too."""
+    if not jobs:
+        return any(option.in_check(*one) for one in checked)
+    (job,) = jobs
+    if name == "via":
+        return world.service.backend.image(_VIA).id in job.images
+    default = UpgradeRequest(job.cluster_id, job.request.image)
+    stored, usual = (one if hasattr(one, name) else one.policy for one in (job.request, default))
+    return getattr(stored, name) != getattr(usual, name)
