@@ -6,13 +6,13 @@ Arguments: `sigterm`, `timeout` or `kill`, the sub-step's order, a node to pass 
 
 from __future__ import annotations
 
+import importlib
 import os
 import signal
 import subprocess
 import sys
 from pathlib import Path
 
-from shardlift.cli import main as cli
 from shardlift.cli.connection.session import Session
 from shardlift.model import Cluster
 from shardlift.server.backends import Backends
@@ -46,6 +46,7 @@ def main() -> None:
             os.kill(os.getpid(), signal.SIGKILL if how == "kill" else signal.SIGTERM)
 
     Backends.on_step_event = interrupt  # real hosts do not use this hook
+    cli = importlib.import_module("shardlift.cli.main")  # the package has a function of the same name
     cli.Session = lambda: session
     cli.main()
 

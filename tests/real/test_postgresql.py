@@ -40,6 +40,22 @@ async def test_one_process_at_a_time_does_the_work_of_a_site() -> None:
         await asyncio.wait_for(waiting, 10)
 
 
+async def test_other_processes_see_whether_a_site_is_being_run() -> None:
+    url, another_database = server().create(), server().create()
+    async with postgresql.open_database(url) as one, postgresql.open_database(url) as other:
+        assert not await other.is_taken("site")
+        async with one.only_one("site"), postgresql.open_database(another_database) as unrelated:
+            assert await other.is_taken("site")
+            for name in "abcdefgh":  # some have a negative hash
+                async with one.only_one(name):
+                    assert await other.is_taken(name)
+            assert not await other.is_taken("another site")
+            assert not await unrelated.is_taken("site")
+        async with asyncio.timeout(10):
+            while await other.is_taken("site"):  # noqa: ASYNC110  (PostgreSQL ends a session after its client)
+                await asyncio.sleep(0.01)
+
+
 async def test_the_work_of_a_site_ends_with_its_connection() -> None:
     url = server().create()
     async with postgresql.open_database(url) as one, postgresql.open_database(url) as other:

@@ -64,6 +64,10 @@ _DEAF_S = 0.5
 _LOCKS = 7_431_188
 _WRITING, _MIGRATING = 1, 2
 _NAMED_LOCKS = _LOCKS + 1
+_HOLDERS = """
+    SELECT pid FROM pg_locks JOIN pg_database ON pg_database.oid = database AND datname = current_database()
+    WHERE locktype = 'advisory' AND granted AND objsubid = 2 AND classid = %s::oid AND objid = hashtext(%s)::oid
+"""
 # How long we wait for the end of other connections, in tenths of a second.
 _LEAVE_TRIES = 50
 _OTHERS = (
@@ -232,7 +236,8 @@ class PostgresqlDatabase(Database):
     async def is_taken(self, name: str) -> bool:
         with _StoreErrors():
             async with await open_connection(self._url, autocommit=True) as connection:
-                return not await _taken(connection, name)  # the lock ends with the connection
+                holders = await connection.execute(_HOLDERS, (_NAMED_LOCKS, name))
+                return await holders.fetchone() is not None
 
     async def close(self) -> None:
         if self._listening is not None:

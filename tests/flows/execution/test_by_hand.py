@@ -23,6 +23,7 @@ from shardlift.model import (
 from shardlift.simulator.engine import SimEngine
 from shardlift.store.journal import Journal
 from shardlift.store.store import set_policy
+from shardlift.summary.phase import Absence, away_nodes
 from tests.support.clusters.worlds import NEW, Lab
 
 VIRTUAL_TIME = True
@@ -199,8 +200,9 @@ async def test_no_second_program_while_that_of_a_lost_server_may_run(lab: Lab) -
         while lab.clock.now() < until:
             assert not ran.exists()
             await lab.clock.sleep(60)
-        await lab.until_blocked(task, "to reflect your script's change")
+        stopping = await lab.until_blocked(task, "to reflect your script's change")
         assert ran.exists()
+        assert away_nodes(stopping) == {first: Absence.STOPPED}, "Ctrl-C must wait for this node"
 
 
 async def test_a_paused_task_holds_nothing_while_a_node_waits_to_be_stopped(lab: Lab) -> None:

@@ -73,9 +73,9 @@ class Home:
     def working(self, cluster_id: str, kinds: Collection[JobKind] = ()) -> Iterator[None]:
         """Run the cluster's tasks while no server does, and its jobs of these kinds."""
         self._cluster = (cluster_id, kinds)
-        if self._here is not None:
-            self._here.begin_work(cluster_id, kinds)
         try:
+            if self._here is not None:
+                self._here.begin_work(cluster_id, kinds)
             yield
             if self._here is not None:
                 self._here.finish_work()

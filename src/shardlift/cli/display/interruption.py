@@ -33,23 +33,30 @@ def working(session: Session, cluster_id: str, *, path: bool = False) -> Iterato
     operator. Then this raises KeyboardInterrupt.
     """
     with Hangup() as hangup:
-        with session.working(cluster_id, [JobKind.UPGRADE] if path else []):
-            try:
-                with _surviving_hangup(session, cluster_id, hangup):
-                    yield
-            except KeyboardInterrupt:
-                session.is_stopping = True
-                session.deadline.cancel()
-                _bring_back(session, cluster_id, hangup)
-                session.stop_work()
-            else:
-                return
+        try:
+            with session.working(cluster_id, [JobKind.UPGRADE] if path else []):
+                try:
+                    with _surviving_hangup(session, cluster_id, hangup):
+                        yield
+                except KeyboardInterrupt:
+                    _wind_down(session, cluster_id, hangup)
+                else:
+                    return
+        except KeyboardInterrupt:
+            if session.is_stopping:  # the second Ctrl-C; the first can also come while the runner starts or finishes
+                raise
         # The runner can stop another node between the last poll and its own end. Only now is the journal final.
         while not session.served() and _has_away_nodes(session.client(), cluster_id):
             with session.working(cluster_id):
-                _bring_back(session, cluster_id, hangup)
-                session.stop_work()
+                _wind_down(session, cluster_id, hangup)
     raise KeyboardInterrupt
+
+
+def _wind_down(session: Session, cluster_id: str, hangup: Hangup) -> None:
+    session.is_stopping = True
+    session.deadline.cancel()
+    _bring_back(session, cluster_id, hangup)
+    session.stop_work()
 
 
 @contextmanager
@@ -117,8 +124,10 @@ def _bring_back(session: Session, cluster_id: str, hangup: Hangup) -> None:
     """Follow the task until its nodes have rejoined, or it needs an operator. The terminal may close meanwhile."""
     had_closed = hangup.happened
     try:
-        with suppress(ShardliftError):  # `_describe_rest` names the nodes
+        with suppress(ShardliftError):  # an error of the view must not abandon the node
             _follow_until_rejoined(session, cluster_id)
+        while not session.served() and _has_away_nodes(session.client(), cluster_id):
+            session.client().sleep(_UNATTENDED_POLL_S)
     except (KeyboardInterrupt, OSError, SystemExit) as error:
         if had_closed or not hangup.explains(error):
             raise
@@ -131,9 +140,8 @@ def _follow_until_rejoined(session: Session, cluster_id: str) -> None:
     while not session.served() and (tasks := _newest(client, cluster_id)):
         if not (names := _away(client, tasks[0])):
             return
-        hint = "" if session.is_terminated else " Press Ctrl-C again to stop immediately"
-        hint = " Press Ctrl-C to stop immediately" if hint and session.deadline.has_expired else hint
-        say(f"Bringing {some(names)} back into the cluster first.{hint}")
+        again = "" if session.is_terminated or session.deadline.has_expired else " again"
+        say(f"Bringing {some(names)} back into the cluster first. Press Ctrl-C{again} to stop immediately")
         # No summary and no rest: the work goes on meanwhile, and must not reach the next node.
         followed = Followed(tasks[0])
         lines = None if can_redraw() else TaskLog(followed, verbose=session.verbose)

@@ -4,7 +4,7 @@
 PARTS = tuple(
     f"{__name__}.{name}"
     for name in (
-        "tasks", "status", "upgrades", "images", "clusters", "operations", "upgrade_paths", "existing", "moves",
+        "tasks", "status", "upgrades", "upgrade_paths", "images", "clusters", "operations", "existing", "moves",
         "reindexing", "snapshots", "projects", "keys", "page_links", "nodes", "events", "groups", "reports",
         "way_back", "comparisons",
     )
