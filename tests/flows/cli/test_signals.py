@@ -81,7 +81,8 @@ def test_after_a_kill_every_view_starts_with_the_missing_process(slow, tmp_path:
         assert re.search(r"books-ess-esn-\d-1.* (is|are) down", out), out
         assert not re.search(r"(?i)upgrading|installing|as expected|as planned", out), out
     code, error, _ = slow("check", "books", "--json")
-    assert (code, error["message"].startswith("no process is running"), len(error["commands"])) == (5, True, 1)
+    assert (code, error["message"].startswith("no process is running")) == (5, True)
+    assert error["remedy"] == f"start a server, or continue it with `{error['commands'][0]}`"
     assert slow("task", "report", "books", str(tmp_path / "report.html"))[0] == 0
     assert "No process is running" in (tmp_path / "report.html").read_text()
 
