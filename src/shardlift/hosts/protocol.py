@@ -338,8 +338,10 @@ class Driver(Hosts):
 
         Plugins, settings, options and keystore become those of the backup of that key, without a list of initial
         masters. Requires the backup of `key` too. The newer data stays on the host until `discard`.
+        Empty the node last: after a failure, the new version may be started again, and must not find an empty folder.
         """
-        changed = await self.switch(node, image, key=key, fresh_data=True)
+        changed = await self.switch(node, image, key=key, fresh_data=False)
+        changed |= await self.switch(node, image, key=key, fresh_data=True)
         return Restored(already=not changed, translated=(), kept=())
 
 

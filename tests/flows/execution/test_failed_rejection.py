@@ -41,6 +41,23 @@ async def test_the_driver_restarts_a_canary_that_still_has_the_new_version(lab: 
     await assert_taken_back(lab, upgrade)
 
 
+async def test_the_new_version_never_starts_on_the_emptied_data_path(lab: Lab, upgrade: Task) -> None:
+    """It would write its metadata there, and a retry does not empty the node again."""
+
+    def refuse(when: str, what: str, _where: str) -> None:
+        if (when, what) == ("before", "host.switch"):
+            raise DriverError("dpkg failed")
+
+    await lab.service.reject(upgrade.id)
+    usual, lab.fault = lab.fault, refuse
+    failed = await lab.drive()
+    assert_restarted(lab, failed)
+    lab.fault = usual
+    await lab.service.retry(failed.id)
+    await lab.drive()
+    await assert_taken_back(lab, upgrade)
+
+
 @pytest.mark.parametrize("step", [SubStep.NODE_REPLACEMENT, SubStep.CONFIGURATION_RESTORATION])
 async def test_a_half_restored_canary_stays_down(lab: Lab, upgrade: Task, step: SubStep) -> None:
     def refuse(when: str, what: str, _where: str) -> None:
