@@ -111,6 +111,16 @@ def test_the_nodes_decide_and_not_the_recorded_versions(shardlift) -> None:
         assert shardlift("upgrade", "books", *TO, "--if-needed", "--by-hand", "--json")[1].get("changed") is not False
 
 
+def test_it_warns_about_an_unmanaged_node_with_a_different_version(shardlift) -> None:
+    cluster = RestCluster([Member(f"data-{at}", "3.4.0") for at in range(3)], http_address="127.0.0.1:9")
+    with serving(cluster) as url:
+        assert shardlift("cluster", "adopt", "books", url)[0] == 0
+        cluster.members = [*cluster.members, Member("data-3", "2.19.4")]
+        cluster.__post_init__()
+        code, result, warning = shardlift("upgrade", "books", *TO, "--if-needed", "--by-hand", "--json")
+        assert (code, result["changed"], "data-3" in warning) == (0, False, True)
+
+
 def test_a_group_skips_what_is_done_and_waits_for_what_is_running(books) -> None:
     for name in ("maps", "news"):
         create(books, name)

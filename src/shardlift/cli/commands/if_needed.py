@@ -44,6 +44,8 @@ def _read_states(client: Client, refs: Sequence[str], image: str) -> list[Docume
     for one in states:
         if one["state"] not in {"needed", "reached", "running"}:
             raise RefusedError(f"no upgrade was started: {one['reason']}", remedy=read_remedy(one))
+        if one["reason"]:
+            say(one["reason"], lead="warning: ")
     return states
 
 
@@ -74,7 +76,7 @@ def _continue(session: Session, states: Sequence[Document], start: Start, *, wat
 def _print_unchanged(states: Sequence[Document]) -> None:
     sheet = Sheet(stdout())
     for one in states:
-        sheet.headline("ok", f"All nodes of {one['name']} already run {release_name(one['target'])}.")
+        sheet.headline("ok", f"All managed nodes of {one['name']} already run {release_name(one['target'])}.")
     sheet.text("Nothing was changed.", indent=2).print()
 
 

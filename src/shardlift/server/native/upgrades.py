@@ -48,7 +48,7 @@ class TargetStateDocument(Document):
     )
     task_id: str | None = Field(description="The task that is running or has ended early; null for none")
     route_id: str | None = Field(description="The upgrade path that is running or has ended early; null for none")
-    reason: str = Field(description="For the state refused: why; otherwise empty")
+    reason: str = Field(description="For the state refused: why. For reached: a warning, or empty")
     remedy: Text = Field(description="For the state refused: what to do; otherwise empty")
     commands: list[str] = read_from("remedy.commands", "The commands in `remedy`")
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from enum import StrEnum, auto
 
@@ -114,9 +114,17 @@ class _Reader:
             if (member is None or kind_of(cluster.driver).created) and not self._is_target(node.image_id):
                 return None
         if not problem:
-            return replace(self._needed, state=TargetStatus.REACHED)
+            return replace(self._needed, state=TargetStatus.REACHED, reason=self._describe_skipped(members.values()))
         reason = f"Shardlift cannot verify that all nodes of {cluster.name} run {target.reference}, because {problem}"
         return self._refuse(reason, advise("run `shardlift status {}`, and fix the problem", cluster.name))
+
+    def _describe_skipped(self, members: Iterable[NodeSeen]) -> str:
+        """All known nodes run the target. Upgrades skip the others, with the warning of the rule `members_known`."""
+        cluster, target = self._needed.cluster, self._needed.target
+        names = [one.name for one in members if (one.engine, one.version) != (target.engine, target.version)]
+        if not names:
+            return ""
+        return f"{cluster.name} has nodes that Shardlift does not manage, with a different version: {some(names)}"
 
     def judge_history(self, jobs: Sequence[Job], upgrades: Sequence[UpgradeRecord]) -> TargetState:
         """An upgrade path can be aborted before its last hop has a task."""
