@@ -6,7 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from shardlift.model import SubStep
+from shardlift.engine.roles import role_of
+from shardlift.model import EngineKind, SubStep
 from tests.hosts.books import VERSION, Books
 from tests.hosts.fake_cluster import TARGET, create_fake_cluster
 from tests.hosts.full_cluster import register_repository
@@ -14,6 +15,7 @@ from tests.hosts.interrupted_command import run_interrupted
 from tests.hosts.interruptions import interrupt_and_finish, list_down_hosts
 from tests.hosts.operators import Operator
 from tests.hosts.rack import Rack
+from tests.hosts.small import open_small_books
 from tests.hosts.upgrades import adopt, log_in, start_times, versions_of
 from tests.support.scripting_page import list_jobs, run_playbook, run_script
 
@@ -54,9 +56,9 @@ def test_real_nodes_rejoin_after_sigterm_and_a_timeout(
 
 
 @pytest.fixture
-def adopted(books: Books, fast_home: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Books:
+def adopted(rack: Rack, fast_home: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Books:
     """Real OpenSearch nodes with documents and a snapshot repository."""
-    books.ready()
+    books = open_small_books(rack, "opensearch", 3, role_of(EngineKind.OPENSEARCH, upgrades=True, samples=True))
     for number in range(_DOCUMENTS):
         books.call("PUT", f"/books/_doc/{number}?refresh=true", {"title": f"book {number}"}).raise_for_status()
     register_repository(books, tmp_path.name)
