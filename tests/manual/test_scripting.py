@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
-from tests.support.scripting_page import list_jobs, list_units, run_playbook, run_script
+from tests.support.scripting_page import list_jobs, list_units, run_playbook, run_script, write_queries
 
 
 def get_versions(books) -> list[str]:
@@ -17,6 +17,7 @@ def get_versions(books) -> list[str]:
 
 def test_the_pipeline_stops_at_the_canary_and_its_jobs_can_be_retried(books, fast_home: Path, tmp_path: Path) -> None:
     jobs = list_jobs()
+    write_queries(tmp_path)
     assert list(jobs) == ["check", "compare", "canary", "approve", "finish"]
     run_script(jobs["check"], fast_home, tmp_path)
     assert (tmp_path / "check.html").exists()

@@ -24,6 +24,11 @@ def list_jobs() -> dict[str, str]:
     return {name: exports + jobs[name]["script"] for name in ordered}
 
 
+def write_queries(directory: Path) -> None:
+    """Write the query file that the pipeline expects in its repository."""
+    (directory / "queries.jsonl").write_text('{"index": "books", "body": {"query": {"match": {"title": "book"}}}}\n')
+
+
 def list_units() -> dict[str, str]:
     """Return the content of each systemd unit by its path."""
     (text,) = re.findall(r"(?ms)^```text\n(.*?)^```", _PAGE)

@@ -264,7 +264,8 @@ def path_summary(
             actions=(rebuild,) if may_rebuild else (),
             facts=facts if may_rebuild else (ask, *facts[1:]),
         )
-    again = text("Shardlift will retry {}.", at_time(path.look_at, standing.now)) if path.look_at else ""
+    retry_at = None if standing.unattended else path.look_at
+    again = text("Shardlift will retry {}.", at_time(retry_at, standing.now)) if retry_at else ""
     todo = tuple(create_finding_step(one) for one in found)
     return replace(
         summary,

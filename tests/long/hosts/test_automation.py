@@ -6,18 +6,18 @@ from pathlib import Path
 
 import pytest
 
-from shardlift.engine.roles import role_of
-from shardlift.model import EngineKind, SubStep
+from shardlift.model import SubStep
+from tests.engine.secured import LOGIN
 from tests.hosts.books import VERSION, Books
 from tests.hosts.fake_cluster import TARGET, create_fake_cluster
-from tests.hosts.full_cluster import register_repository
+from tests.hosts.full_cluster import grant_printed_roles, register_repository
 from tests.hosts.interrupted_command import run_interrupted
 from tests.hosts.interruptions import interrupt_and_finish, list_down_hosts
 from tests.hosts.operators import Operator
 from tests.hosts.rack import Rack
 from tests.hosts.small import open_small_books
 from tests.hosts.upgrades import adopt, log_in, start_times, versions_of
-from tests.support.scripting_page import list_jobs, run_playbook, run_script
+from tests.support.scripting_page import list_jobs, run_playbook, run_script, write_queries
 
 _DOCUMENTS = 20
 
@@ -58,7 +58,8 @@ def test_real_nodes_rejoin_after_sigterm_and_a_timeout(
 @pytest.fixture
 def adopted(rack: Rack, fast_home: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Books:
     """Real OpenSearch nodes with documents and a snapshot repository."""
-    books = open_small_books(rack, "opensearch", 3, role_of(EngineKind.OPENSEARCH, upgrades=True, samples=True))
+    books = open_small_books(rack, "opensearch", 3)
+    grant_printed_roles(books, fast_home, LOGIN[0])
     for number in range(_DOCUMENTS):
         books.call("PUT", f"/books/_doc/{number}?refresh=true", {"title": f"book {number}"}).raise_for_status()
     register_repository(books, tmp_path.name)
@@ -83,6 +84,7 @@ def test_the_playbook_of_the_manual_reports_changed_and_then_ok(
 
 
 def test_the_pipeline_of_the_manual_upgrades_the_cluster(adopted: Books, fast_home: Path, tmp_path: Path) -> None:
+    write_queries(tmp_path)
     for name, script in list_jobs().items():
         if name == "approve":
             assert sorted(versions_of(adopted)) == [VERSION, VERSION, TARGET]
