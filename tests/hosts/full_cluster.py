@@ -62,9 +62,9 @@ def register_repository(books: Books, name: str, *, readonly: bool = False) -> N
     books.call("PUT", "/_snapshot/shardlift", {"type": "fs", "settings": settings}).raise_for_status()
 
 
-def grant_printed_roles(books: Books, home: Path, user: str) -> None:
-    """Give the user exactly the roles that `cluster role --upgrade` prints."""
-    paste_roles(command(home, "cluster", "role", "opensearch", "--upgrade"), books.call)
+def grant_printed_roles(books: Books, home: Path, user: str, *options: str) -> None:
+    """Give the user exactly the roles that `cluster role --upgrade` prints with these options."""
+    paste_roles(command(home, "cluster", "role", "opensearch", "--upgrade", *options), books.call)
     users = "/_plugins/_security/api/internalusers"
     roles = books.call("GET", f"{users}/{ACCOUNT[0]}").json()[ACCOUNT[0]]["opendistro_security_roles"]
     change = [{"op": "replace", "path": "/opendistro_security_roles", "value": roles}]

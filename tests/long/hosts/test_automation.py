@@ -59,7 +59,7 @@ def test_real_nodes_rejoin_after_sigterm_and_a_timeout(
 def adopted(rack: Rack, fast_home: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Books:
     """Real OpenSearch nodes with documents and a snapshot repository."""
     books = open_small_books(rack, "opensearch", 3)
-    grant_printed_roles(books, fast_home, LOGIN[0])
+    grant_printed_roles(books, fast_home, LOGIN[0], "--compare")
     for number in range(_DOCUMENTS):
         books.call("PUT", f"/books/_doc/{number}?refresh=true", {"title": f"book {number}"}).raise_for_status()
     register_repository(books, tmp_path.name)
