@@ -42,6 +42,7 @@ def take(site: Site, folder: Path) -> None:
         page.goto(f"{site.url}/clusters/demo/upgrade?image=opensearch:3.4.0&canary=yes&snapshot=yes")
         press(page, "Start the upgrade")
         see(page, "approval: the canary")
+        press(page, "Open the upgrade")
         expect(page.locator("#log")).to_be_visible(timeout=_PATIENCE_MS)
         page.wait_for_timeout(15_000)
         page.screenshot(path=folder / "page-approval.png", clip={"x": 0, "y": 0, "width": 1280, "height": 640})
