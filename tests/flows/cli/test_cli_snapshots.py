@@ -22,6 +22,7 @@ def test_a_snapshot_is_taken_listed_and_deleted(books) -> None:
     assert (code, listed["total"], listed["snapshots"][1]) == (0, 2, taken)
     assert "before" in books("snapshot", "list", "books")[1]
     assert " UTC" in books("snapshot", "list", "books")[1]
+    assert "2.19.4" in books("snapshot", "list", "books")[1]
     assert [books("snapshot", "delete", "books", "before")[0] for _ in range(2)] == [0, 4]
     assert books("snapshot", "create", "books", "--name", "Before")[0] == 2
     code, _, err = books("snapshot", "create", "books", "--name", "nothing", "--indices", "data*, logs-*")

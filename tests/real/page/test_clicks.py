@@ -376,3 +376,12 @@ def test_only_our_own_form_signs_in(site: Site, context: BrowserContext, tmp_pat
     page.set_viewport_size({"width": 320, "height": 600})
     page.locator(".account summary span").evaluate("name => name.textContent = 'a long name (key A8DBF45C)'")
     assert page.evaluate("document.documentElement.scrollWidth") <= 320
+
+
+def test_on_a_phone_the_start_button_follows_the_options(site: Site, context: BrowserContext) -> None:
+    page = site.sign_in(context, Gallery(site, 20).ready())
+    page.set_viewport_size({"width": 375, "height": 700})
+    press(page, "Review the options")
+    start = page.get_by_role("button", name="Start the upgrade")
+    expect(start).to_have_count(1)
+    assert start.bounding_box()["y"] > page.locator("[name=snapshot]:visible").bounding_box()["y"]

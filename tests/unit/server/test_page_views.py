@@ -40,6 +40,7 @@ from shardlift.server.web.views.plots import Axis
 from shardlift.summary import wording
 from shardlift.summary.data import AuditRecord, State
 from shardlift.summary.facts import must_act, users
+from shardlift.summary.live import live
 from shardlift.summary.of_check import verdict
 from shardlift.summary.of_cluster import idle_summary, trouble_summary
 from shardlift.summary.of_task import task_summary
@@ -323,3 +324,9 @@ def test_the_abort_dialog_does_not_count_a_failed_node_as_unchanged() -> None:
     seen = Reading(one.now, GREEN, (member(ONE, version="3.4.0"), member(THREE)))
     failed = replace(one, task=replace(one.task, status=TaskStatus.FAILED), seen=seen)
     assert "1 node runs 3.4.0, and 1 is unchanged" in choices(failed)[-1].text
+    assert live(failed).health == f"green; {TWO} is down"
+
+
+def test_a_later_node_is_shown_as_waiting() -> None:
+    one = standing(SubStep.NODE_START)
+    assert picture(one, one.task).lanes[-1].word == "waiting"

@@ -98,6 +98,13 @@ def test_a_cause_is_read_from_its_key_and_an_older_row_shows_its_error() -> None
     assert said() == f"books: {ONE} failed to start. It ended: no heap"
 
 
+def test_the_title_of_a_step_does_not_repeat_its_remedy() -> None:
+    at, evidence = STEPS + SubStep.NODE_START, {"error": "it exited", "remedy": "fix the cause shown in the log"}
+    one = with_row(standing(at), at, status=StepStatus.FAILED, evidence=evidence)
+    step = summary(replace(one, task=replace(one.task, status=TaskStatus.FAILED))).steps[0]
+    assert str(step).lower().count("fix the cause") == 1
+
+
 def test_only_a_canary_that_is_known_to_be_empty_is_called_harmless() -> None:
     one = standing(SubStep.CLUSTER_REJOIN)
     nodes = tuple((replace(node, canary=node.name == ONE),) for node in one.task.plan.nodes)
