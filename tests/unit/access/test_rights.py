@@ -53,7 +53,7 @@ class Caller:
     csrf: str = ""
 
     async def send(self, call: Call, names: dict[str, str]) -> httpx.Response:
-        path = call.path.format_map(defaultdict(lambda: "none", names))
+        path = call.path.replace(":path}", "}").format_map(defaultdict(lambda: "none", names))
         if call.door == "page":
             form = {"csrf": self.csrf, **call.body} if call.method == "POST" else None
             return await self.browser.request(call.method, path, data=form, params={"image": NEW})
