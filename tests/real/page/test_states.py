@@ -30,6 +30,7 @@ STATES = {
 }
 OTHERS = (
     "/", "/?group=version", "/add", "/wall", "/activity", "/releases", "/help", "/nowhere", "/sign-in",
+    "/help/scripting",
     "/share", "/clusters/reviews/snapshots", "/clusters/reviews/rebuild", "/clusters/reviews/nodes/replace",
     "/clusters/reviews/remove", "/clusters/reviews/upgrade/commands?image=3.4.0",
 )  # fmt: skip
@@ -64,7 +65,7 @@ def test_each_state(site: Site, browser: Browser) -> None:
                     expect(page.locator("h1")).to_contain_text(headline)
                     answers = [re.compile(rf"^{must_act}\b")] if must_act else []
                     expect(fact(page, "Action required")).to_have_text(answers)
-                    assert page.locator("main .btn.main").count() <= (must_act != "No"), state
+                    assert page.locator("main .btn.main:not(.wide-only)").count() <= (must_act != "No"), state
                     agrees_with_the_cluster(site, page, headline.split()[0].rstrip(":"))
                 found = axe.run(page, options={"resultTypes": ["violations"], **rules})
                 assert found.violations_count == 0, f"{path}: {found.generate_report()}"
