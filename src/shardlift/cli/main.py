@@ -189,7 +189,7 @@ def _run(arguments: Sequence[str], session: Session) -> int:
         print_error(error, as_json=as_json)
         return error.exit_code
     except typer.TyperException as error:
-        if text := error.format_message():  # without a text, Typer has shown the help
+        if text := error.format_message().replace("\n\t", " "):  # without a text, Typer has shown the help
             print_error(UsageError(text, remedy=suggest_command(arguments)), as_json=as_json)
         return error.exit_code
     except (KeyboardInterrupt, typer.Abort):

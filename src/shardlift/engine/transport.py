@@ -301,7 +301,7 @@ def remedy_for(status: int | None, *, sent_credentials: bool = True) -> str | No
         return "check the username and password, the API key or the token"
     if status == HTTPStatus.FORBIDDEN:
         return advise(
-            "`shardlift cluster role` prints the role that the account needs; with --upgrade, it also prints the "
+            "`shardlift cluster role ENGINE` prints the role that the account needs; --upgrade also prints the "
             "roles for upgrades, snapshots and restores"
         )
     return None

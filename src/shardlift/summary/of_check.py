@@ -117,7 +117,7 @@ def existing_verdict(report: ExistingReport, *, named: bool = True) -> Summary:
         return Summary(State.NEEDS_OPERATOR, said, detail, steps=found.steps)
     if report.check.blocking and report.refused:
         said = text("Shardlift cannot check {}: the account lacks a privilege", cluster.name)
-        role = "shardlift cluster role"
+        role = command("shardlift cluster role {}", cluster.engine)
         detail = message(f"Grant the account the role that this command prints, then check again: `{role}`")
         return Summary(State.NEEDS_OPERATOR, said, detail, steps=found.steps, detail_commands=(role,))
     return found

@@ -255,7 +255,7 @@ def test_missing_privileges_are_named_before_what_they_hide(check, shardlift) ->
     assert (code, verdict) == (3, "Shardlift cannot check books: the account lacks a privilege.")
     assert "Not read: GET /_snapshot/_status: the account lacks the privilege cluster:x/_snapshot" in answer
     assert answer.count("the role that this command prints") == 2
-    assert "\n    shardlift cluster role\n" in answer
+    assert "\n    shardlift cluster role opensearch\n" in answer
     assert "can be upgraded to" in check(RestCluster(THREE, refused=("/_dangling",)))[1]
     with serving(RestCluster(THREE, refused=("/_cluster/state",))) as url:
         code, _, err = shardlift("check", url, "--to", "opensearch:3.4.0")

@@ -87,3 +87,8 @@ def test_many_options_stand_in_groups_with_named_values(help_of):
 def test_words_of_other_programs_get_a_suggestion(shardlift, typed: str, suggested: str):
     code, error, _ = shardlift(*typed.split(), "--json")
     assert (code, error["commands"][0]) == (2, suggested)
+
+
+def test_the_choices_of_a_missing_argument_are_on_one_line(shardlift):
+    code, _, error = shardlift("cluster", "role")
+    assert (code, "elasticsearch, opensearch" in error) == (2, True)
