@@ -144,6 +144,7 @@ class StepContext:
     `adjust_rate` in each round, and say whether some do. `relocate`: record the new address of the node.
     `rejects`: the id of the upgrade whose canary this task takes back, if it is a rejection.
     `recheck_stop`: call it right before a stop. It repeats outdated safety checks, and returns whether it did.
+    `approval_wait`: the wait for approval that an earlier process recorded in this sub-step.
     """
 
     task_id: str
@@ -167,11 +168,17 @@ class StepContext:
     policy: Policy = field(default_factory=Policy)
     also_away: frozenset[str] = frozenset()
     other_program: Mapping[str, object] = field(default_factory=dict)
+    approval_wait: Wait | None = None
     upgraded_batches: tuple[frozenset[str], ...] = ()
     restarts: bool = False
     rejects: str | None = None
     adjust_rate: Callable[[bool], Awaitable[None]] = _keep_rate
     recheck_stop: Callable[[], Awaitable[bool]] = _skip_recheck
+
+    @property
+    def inherited_progress(self) -> Mapping[str, object]:
+        """The progress of an interrupted attempt that remains valid. A waiting canary can be rejected at any time."""
+        return self.other_program if self.approval_wait is None else self.approval_wait.as_progress()
 
     @property
     def driver(self) -> Driver:

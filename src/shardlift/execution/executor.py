@@ -256,7 +256,7 @@ class Executor:
     async def _run_step(self, plan: NodePlan, step: SubStep, *, resuming: bool) -> None:
         context, task_id = self._context, self._task.id
         ctx = self._procedure.create_context(plan, step)
-        await context.journal.begin_step(task_id, plan.name, step, context.clock.now(), kept=ctx.other_program)
+        await context.journal.begin_step(task_id, plan.name, step, context.clock.now(), kept=ctx.inherited_progress)
         row = self._run.rows[plan.name, step]
         begin = self._procedure.get_start_time(row)
         self._run.rows[plan.name, step] = replace(row, status=StepStatus.RUNNING, begin=begin)

@@ -17,7 +17,7 @@ from shardlift.execution.host_work.by_program import program_in
 from shardlift.execution.last_step import rows_of
 from shardlift.execution.nodes.resume_state import ResumeState
 from shardlift.execution.undo_log import UndoLog
-from shardlift.model import EXCLUDE_NAME, NodePlan, StepStatus, SubStep, Task, TaskKind
+from shardlift.model import EXCLUDE_NAME, NodePlan, StepStatus, SubStep, Task, TaskKind, WaitKind
 from shardlift.store.journal import Control
 
 _log = structlog.get_logger(__name__)
@@ -124,6 +124,7 @@ class TaskRun:
             now = await context.journal.control(task_id)
             return replace(now, aborting=False) if must_finish() and step <= SubStep.NODE_SHUTDOWN else now
 
+        row = self.rows[plan.name, step]
         return StepContext(
             task_id=task_id,
             cluster=context.cluster,
@@ -145,7 +146,8 @@ class TaskRun:
             relocate=partial(self.relocate, plan),
             policy=self.task.policy,
             also_away=self._also_away[plan.name],
-            other_program=program_in(self.rows[plan.name, step].progress),
+            other_program=program_in(row.progress),
+            approval_wait=row.waits if row.waits is not None and row.waits.kind is WaitKind.APPROVAL else None,
             restarts=self.task.kind is TaskKind.REBOOTING,
             upgraded_batches=self._batches[: self._number[plan.name]],
         )

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from shardlift.access.audit import ACCEPTED, actor
-from shardlift.model import Cluster, ReindexPlan, StepStatus, Task
+from shardlift.model import Cluster, ReindexPlan, StepStatus, Task, TaskKind
 from shardlift.model.requests import Move
 from shardlift.service.service import Service
 from shardlift.summary.costs import costs
@@ -22,6 +22,7 @@ from shardlift.summary.phase import Phase
 from shardlift.summary.standing import Standing
 from shardlift.summary.standings import image_of, with_way_back
 from shardlift.summary.unattended import describe_unattended, summarize_unattended
+from shardlift.summary.way_back import describe_point_of_no_return
 from shardlift.summary.wording import joined
 from shardlift.watching.monitor import OLD_S, Reading
 from shardlift.work.checking.earlier_tasks import usual_node_s
@@ -72,7 +73,11 @@ async def _of_work(
         return idle_summary(standing)
     told = phase in {Phase.FAILED, Phase.DONE, Phase.BY_HAND} or standing.superseded
     if standing.trouble is not None and not told:
-        return trouble_summary(standing, may_act=may_act)
+        summary = trouble_summary(standing, may_act=may_act)
+        if phase is Phase.APPROVAL and task is not None and task.kind is TaskKind.UPGRADING:
+            warning = describe_point_of_no_return(standing.snapshots, standing.now)
+            return replace(summary, detail=joined((summary.detail, warning)))
+        return summary
     if path is not None and phase in {Phase.PATH_WAITS, Phase.PATH_BLOCKED}:
         goal = image_of(service, standing.cluster, path.hops[path.begun].image_id)
         old = await old_indices(service, standing)

@@ -105,3 +105,29 @@ async def test_a_retry_excludes_the_canary_before_it_starts(lab: Lab) -> None:
         await lab.until_blocked(task, "approval")
         assert excluded == [canary.name]
         assert copies_on(lab, canary.name) == 0
+
+
+async def test_a_canary_can_be_rejected_while_another_process_takes_over(lab: Lab) -> None:
+    task = await lab.submit(Strategy.IN_PLACE, policy=CANARY)
+    async with lab.driven():
+        waiting = await lab.until_blocked(task, "approval")
+    await lab.service.leases.reap("test:")
+    task = await lab.crash_at("begun", task.total[0], 11)
+    assert task.waits == waiting.waits
+    async with lab.driven() as driving:
+        for _ in range(5):
+            task = await lab.service.wait_task(task.id, task.revision, 10)
+            assert task.waits == waiting.waits
+        await lab.service.reject(task.id)
+        await driving
+    assert lab.versions() == {"2.19.4"}
+
+
+async def test_a_takeover_detects_that_the_waiting_canary_is_down(lab: Lab) -> None:
+    task = await lab.submit(Strategy.IN_PLACE, policy=CANARY)
+    async with lab.driven():
+        await lab.until_blocked(task, "approval")
+    await lab.service.leases.reap("test:")
+    lab.world.kill_node(task.total[0])
+    failed = await lab.drive()
+    assert (failed.status, failed.waits) == (TaskStatus.FAILED, None)

@@ -47,6 +47,13 @@ def test_it_attaches_to_an_upgrade_with_the_same_target_only(books, options) -> 
     assert (code, ended["status"], [one["task_id"] for one in list_tasks(books)]) == (0, "SUCCESS", [ended["task_id"]])
 
 
+def test_the_canary_can_be_rejected_after_repeated_runs(books) -> None:
+    for _ in range(3):
+        assert books(*TO_CANARY, "--if-needed")[0] == 0
+        assert list_tasks(books)[0]["waits"]["kind"] == "approval"
+    assert books("task", "reject", "books", "--watch")[0] == 0
+
+
 ENDINGS = {
     "failed": [("fault", "add", "books", "step", "--order", "5"), ("upgrade", "books", *TO, "--watch")],
     "failed hop": [

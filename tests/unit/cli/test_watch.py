@@ -94,6 +94,12 @@ def test_the_wait_for_approval_has_its_command_by_name_and_the_question() -> Non
     assert lines[-3:] == ["  shardlift task approve books", "", QUESTION]
 
 
+def test_the_prompt_requires_confirmation_if_the_summary_does_not_offer_approval() -> None:
+    view = TaskView(followed(11, APPROVAL))
+    view.followed.summary["actions"] = []  # as in the summary of a cluster with a node down
+    assert view.confirmation
+
+
 def test_a_command_is_never_cut_and_a_remark_does_not_break_into_the_view(capsys, monkeypatch) -> None:
     for name, value in {"FORCE_COLOR": "1", "COLUMNS": "80", "LINES": "5", "TERM": "xterm"}.items():
         monkeypatch.setenv(name, value)

@@ -52,6 +52,20 @@ async def test_with_a_snapshot_one_click_approves(world: World) -> None:
     assert (await world.service.task(task_id)).approved is True
 
 
+async def test_a_response_describes_one_revision_of_the_task(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    task_id, _ = await reach_canary(world)
+    read_tasks = world.service.newest_tasks
+
+    async def approve_and_read(*arguments, **options):
+        await world.service.approve(task_id)
+        return await read_tasks(*arguments, **options)
+
+    monkeypatch.setattr(world.service, "newest_tasks", approve_and_read)
+    task = (await world.call("GET", f"/api/v1/tasks/{task_id}", {"summary": True})).json()
+    offers_approval = any(action["kind"] == "approve" for action in task["summary"]["actions"])
+    assert (task["waits"], offers_approval) == (None, False)
+
+
 async def test_only_a_complete_snapshot_counts() -> None:
     complete = LastSnapshots(2, (), "books", START - timedelta(days=3))
     unusable = (None, LastSnapshots(2, None), replace(complete, missing=("logs",)), LastSnapshots(1, ("books",)))

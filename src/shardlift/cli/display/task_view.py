@@ -48,7 +48,10 @@ class TaskView:
         """Return why an approval must be confirmed. Empty if it need not be."""
         if not self.followed.summary:
             return "Shardlift could not check for a snapshot"
-        return next((one.get("confirmation", "") for one in self.followed.summary["actions"] if one["main"]), "")
+        for action in self.followed.summary["actions"]:
+            if action["kind"] == WaitAction.APPROVE:
+                return str(action.get("confirmation", ""))
+        return "Approval cannot be undone"  # the summary reports a problem instead, such as a node that is down
 
     @property
     def question(self) -> str:

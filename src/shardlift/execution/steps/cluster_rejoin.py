@@ -52,8 +52,10 @@ async def cluster_rejoin(ctx: StepContext) -> Outcome:
     Checks first: whether the node runs as a new process, with the right engine, image and zone. A stale entry of the
     old process has the old ephemeral id. May run twice: it only waits, and reverts what the undo log still has.
     """
-    member = await _joined(ctx)
-    if waited := lost_its_data(ctx, member):
+    waiting_canary = await _find_waiting_canary(ctx)
+    member = waiting_canary or await _joined(ctx)
+    waited = lost_its_data(ctx, member)
+    if waited and waiting_canary is None:
         await ctx.report(waited)
     notes = list(await ctx.undo_log.restore(key=ALLOCATION_ENABLE))
     await ctx.undo_log.restore(kind=VOTING)
@@ -80,6 +82,23 @@ async def cluster_rejoin(ctx: StepContext) -> Outcome:
             **({"hook_said": hook_answer} if hook_answer else {}),
         },
     )
+
+
+async def _find_waiting_canary(ctx: StepContext) -> NodeSeen | None:
+    """Return the canary if it was waiting for approval under an earlier process, and is still in the cluster.
+
+    This reports no progress, which would replace the recorded wait. Raises StepFailedError.
+    """
+    if ctx.approval_wait is None:
+        return None
+    try:
+        members = await ctx.engine.nodes()
+    except EngineError:
+        return None
+    canary = next((member for member in members if member.name == ctx.node.name), None)
+    if canary is not None:
+        await require_as_planned(ctx, canary)
+    return canary
 
 
 async def _approved(ctx: StepContext, member: NodeSeen, progress: Mapping[str, object]) -> None:

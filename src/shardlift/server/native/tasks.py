@@ -155,12 +155,15 @@ async def show_task(
                 task = await unless_gone(request, waiting, otherwise=task)
             except SignedOutError:
                 raise ApiError(UNAUTHENTICATED, "The key was revoked while the request was waiting.") from None
+    standing = None
+    if summary:
+        standing = await standings.of_cluster(caller.service, await caller.service.cluster(task.cluster_id), task)
+        task = standing.task or task  # it may have advanced, and must match its summary
     if changed_only and after_revision is not None:
         made = TaskDocument.since(task, after_revision, caller.clock.now())
     else:
         made = _task(caller, task)
-    if summary:
-        standing = await standings.of_cluster(caller.service, await caller.service.cluster(task.cluster_id), task)
+    if standing is not None:
         made.cluster_name, made.live = standing.cluster.name, live_of(standing)
         made.summary = await summary_of_task(caller.service, standing)
         made.interrupted = standing.is_interrupted
