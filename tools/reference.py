@@ -21,14 +21,19 @@ from shardlift.cli.help.pages import usage
 from shardlift.cli.main import COMMANDS, load
 from shardlift.config.settings import Settings
 from shardlift.emulator import control, faults
-from shardlift.planning.rules.lists import BATCH_RULES, NODE_RULES, PLAN_RULES
+from shardlift.planning.rules.lists import RULES
+from shardlift.planning.rules.scope import RuleStage
 from shardlift.server import errors as http_errors
 from shardlift.server import native
 
 DOCS = Path(__file__).parents[1] / "docs"
 _GENERATED = re.compile(r"(<!-- generated: ([\w-]+) -->\n).*?(<!-- end -->)", re.DOTALL)
 _COLUMNS = 120
-_STAGES = {"before the task": PLAN_RULES, "before each node": NODE_RULES, "when ordering the nodes": BATCH_RULES}
+_STAGES = {
+    "before the task": RuleStage.PLAN,
+    "before each node": RuleStage.NODE,
+    "when ordering the nodes": RuleStage.BATCHES,
+}
 _CALLERS = {Level.PROJECT: "project key", Level.ADMINISTRATOR: "administrator", Level.OWNER: "owner"}
 
 
@@ -74,13 +79,13 @@ def settings() -> Iterator[str]:
 
 
 def rules() -> Iterator[str]:
-    for rule in sorted({*PLAN_RULES, *NODE_RULES, *BATCH_RULES}, key=lambda one: one.__name__):
-        *earlier, last = (stage for stage, listed in _STAGES.items() if rule in listed)
+    for rule in sorted(RULES, key=lambda one: one.id):
+        *earlier, last = (label for label, stage in _STAGES.items() if stage in rule.stages)
         when = f"{', '.join(earlier)} and {last}" if earlier else last
-        text = f"{' '.join((rule.__doc__ or '').split())} *Checked {when}.*"
+        text = f"{' '.join((rule.check.__doc__ or '').split())} *Checked {when}.*"
         # Docstrings refer to the manual with a command. Convert those references to links.
         text = re.sub(r"`shardlift docs ([\w-]+)#([\w-]+)`", r"[\1.md](\1.md#\2)", text)
-        yield f"### {rule.__name__}"
+        yield f"### {rule.id}"
         yield from textwrap.wrap(text, _COLUMNS, break_long_words=False, break_on_hyphens=False)
         yield ""
 

@@ -18,7 +18,7 @@ from shardlift.text.remedy import advise
 from shardlift.work.job_context import AGAIN_S, JobContext, with_remedy
 
 _POLL_S = 2.0
-_SNAPSHOT_RULES = {indices_backed_up.__name__, way_back_exists.__name__}
+_SNAPSHOT_RULES = {indices_backed_up.id, way_back_exists.id}
 _PER_HOP_MAX = 3  # if clients keep creating indices, the path waits for an operator instead of filling the repository
 
 

@@ -113,7 +113,7 @@ def _refused(ctx: JobContext, job: Job, image: Image, error: ShardliftError) -> 
         if (now - datetime.fromisoformat(since)).total_seconds() < ctx.admission.settings.safety_timeout_s:
             reason = f"the cluster to stabilize before {hop}: {passing.reason}"
             return Wait(WaitKind.OTHER, reason, {"since": since}, ctx.in_s(_REST_POLL_S))
-    prepared = {one.rule for one in blocking} & {rule.__name__ for rule in HOST_RULES}
+    prepared = {one.rule for one in blocking} & {rule.id for rule in HOST_RULES}
     again_s = AFTER_FAILURE_S if prepared else _AFTER_HOST_ERROR_S if isinstance(error, DriverError) else AGAIN_S
     return ctx.blocked(image, reason, again_s, **evidence)
 

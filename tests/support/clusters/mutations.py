@@ -31,7 +31,7 @@ Switch = Callable[[], AbstractContextManager[object]]
 @contextmanager
 def without_rules(*names: str) -> Iterator[None]:
     """Remove these rules from the node rules."""
-    left = tuple(rule for rule in lists.NODE_RULES if rule.__name__ not in names)
+    left = tuple(rule for rule in lists.NODE_RULES if rule.id not in names)
     assert len(left) < len(lists.NODE_RULES), "the mutation must change something"
     with patch.object(lists, "NODE_RULES", left):
         yield

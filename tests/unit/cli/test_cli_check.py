@@ -95,7 +95,7 @@ def test_only_rules_that_had_something_to_judge_are_said_to_hold(books: Command)
     usual, more = (books("check", "books", *one, "--json")[1] for one in ((), ("--load-check", "--backup-check")))
     assert set(more["rules_held"]) - set(usual["rules_held"]) == {"load_low"}, "the other one has a finding"
     assert {"target_starts", "hosts_ready"}.isdisjoint(usual["rules_held"]), "no host was asked"
-    assert {"master_quorum", "tier_order"} < set(usual["rules_held"]) < {r.__name__ for r in PLAN_RULES + BATCH_RULES}
+    assert {"master_quorum", "tier_order"} < set(usual["rules_held"]) < {r.id for r in PLAN_RULES + BATCH_RULES}
     assert f"\n{len(usual['rules_held'])} checks passed. Nothing was changed.\n" in books("check", "books")[1]
 
 

@@ -202,7 +202,7 @@ BLOCKS_ORDER: dict[str, tuple[RuleInput, Sequence[Sequence[int]]]] = {
 
 
 def names_of(rules: tuple[object, ...]) -> set[str]:
-    return {getattr(rule, "__name__", "") for rule in rules}
+    return {rule.id for rule in rules}
 
 
 def batches(*positions: Sequence[int]) -> list[list[Node]]:

@@ -62,7 +62,7 @@ def _planned(rule_input: RuleInput) -> tuple[Plan | None, Forecast | None, tuple
         return plan, downtime_forecast(rule_input, draft), findings
     dry_run = forecast(rule_input, draft)
     refused = {index.name for index in unfitting(rule_input)}
-    if any(finding.rule == copies_can_return.__name__ for finding in findings):
+    if any(finding.rule == copies_can_return.id for finding in findings):
         refused |= {copy.index for copy in unassignable_copies(rule_input)}
     canary = next((node.name for node in draft.nodes if node.canary), None)
     findings += stuck_findings(rule_input, dry_run, refused, canary)

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from shardlift.model import ClusterSettings, EngineKind, Finding, Version
 from shardlift.planning.rules.leftovers import removal
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
+from shardlift.planning.rules.scope import RuleStage, rule
 from shardlift.releases.removed_settings import RemovedSetting, removed_in
 from shardlift.text.printed import request
 from shardlift.text.readable import release_name, some
@@ -17,6 +18,7 @@ ARCHIVED = "archived."
 _SECRET = re.compile("password|passphrase|secret|token", re.IGNORECASE)
 
 
+@rule(RuleStage.PLAN | RuleStage.NODE)
 def no_archived_settings(rule_input: RuleInput) -> Iterator[Finding]:
     """The cluster has no `archived.` setting of unknown origin.
 

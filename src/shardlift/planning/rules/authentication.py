@@ -5,14 +5,21 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from shardlift.model import Finding
-from shardlift.planning.rules.readiness import find_known_faults
+from shardlift.planning.rules.readiness import find_known_faults, is_release_change
 from shardlift.planning.rules.rule_input import RuleInput, warns
+from shardlift.planning.rules.scope import UPGRADES, RuleStage, rule
 from shardlift.text.printed import named
 
 UNTESTED = "untested authentication methods: "
 _SECURITY_CONFIG = "/_security/api/securityconfig"
 
 
+def _has_authentication_data(rule_input: RuleInput) -> bool:
+    readiness = rule_input.seen.readiness
+    return readiness is not None and readiness.authentication is not None
+
+
+@rule(RuleStage.PLAN, kinds=UPGRADES, only_if=is_release_change, verified_if=_has_authentication_data)
 def logins_tested(rule_input: RuleInput) -> Iterator[Finding]:
     """Warns about authentication methods other than the engine's own user database, such as LDAP, SAML or JWT.
 

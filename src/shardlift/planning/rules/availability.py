@@ -11,6 +11,7 @@ from shardlift.planning.roles import expected_data, expected_masters
 from shardlift.planning.rules.leftovers import foreign_excludes
 from shardlift.planning.rules.placement import evacuation_room
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
+from shardlift.planning.rules.scope import RestartMode, RuleStage, rule
 from shardlift.planning.rules.unassigned import left_behind
 from shardlift.planning.safety import (
     MASTERS_MIN,
@@ -30,6 +31,7 @@ _DATA_NODES_MIN = 3
 _ACTIVE = "index.write.wait_for_active_shards"
 
 
+@rule(RuleStage.PLAN | RuleStage.NODE, mode=RestartMode.ROLLING)
 def nodes_present(rule_input: RuleInput) -> Iterator[Finding]:
     """Every node is in the cluster, or the task repairs it first.
 
@@ -56,6 +58,7 @@ def nodes_present(rule_input: RuleInput) -> Iterator[Finding]:
         )
 
 
+@rule(RuleStage.PLAN, mode=RestartMode.ROLLING)
 def members_known(rule_input: RuleInput) -> Iterator[Finding]:
     """Warns about a node that is not managed by Shardlift, and is therefore skipped.
 
@@ -75,6 +78,7 @@ def members_known(rule_input: RuleInput) -> Iterator[Finding]:
             )
 
 
+@rule(RuleStage.PLAN, mode=RestartMode.ROLLING, verified_if=lambda rule_input: rule_input.canary)
 def canary_name_clear(rule_input: RuleInput) -> Iterator[Finding]:
     """No node to be upgraded has an unstable name, or a comma or an asterisk in its name.
 
@@ -100,6 +104,7 @@ def canary_name_clear(rule_input: RuleInput) -> Iterator[Finding]:
             )
 
 
+@rule(RuleStage.PLAN | RuleStage.NODE)
 def not_leaving(rule_input: RuleInput) -> Iterator[Finding]:
     """No other operation is shutting down a node (`_nodes/shutdown`) or evacuating it.
 
@@ -127,6 +132,8 @@ def not_leaving(rule_input: RuleInput) -> Iterator[Finding]:
             )
 
 
+# CSS requires three data nodes for tasks that evacuate every node. Other tasks only need room for the moved copies.
+@rule(RuleStage.PLAN, mode=RestartMode.ROLLING, kinds=(TaskKind.UPGRADING, TaskKind.AZ_MIGRATION))
 def data_nodes_minimum(rule_input: RuleInput) -> Iterator[Finding]:
     """The cluster has enough data nodes: three for `drain`, two for `in_place` and `auto`, one for `surge`.
 
@@ -155,6 +162,7 @@ def data_nodes_minimum(rule_input: RuleInput) -> Iterator[Finding]:
         )
 
 
+@rule(RuleStage.PLAN | RuleStage.NODE, mode=RestartMode.ROLLING)
 def master_quorum(rule_input: RuleInput) -> Iterator[Finding]:
     """The cluster has a master, and the remaining nodes can elect one.
 
@@ -216,6 +224,7 @@ def _election_problem(rule_input: RuleInput, masters: frozenset[str]) -> str | N
     return next(filter(None, (expected.problem({name}) for name in going)), None)
 
 
+@rule(RuleStage.PLAN | RuleStage.NODE, mode=RestartMode.ROLLING)
 def last_started_copy(rule_input: RuleInput) -> Iterator[Finding]:
     """Each shard on a node to be stopped has a started copy on another node.
 
@@ -242,6 +251,7 @@ def single_copies(rule_input: RuleInput, node: str) -> frozenset[Shard]:
     return alone
 
 
+@rule(RuleStage.PLAN, mode=RestartMode.ROLLING)
 def writes_go_on(rule_input: RuleInput) -> Iterator[Finding]:
     """Warns if `index.write.wait_for_active_shards` requires the copies on a node to be stopped.
 

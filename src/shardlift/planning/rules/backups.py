@@ -11,6 +11,7 @@ from shardlift.model.backups import own_repository
 from shardlift.model.cluster import COMPOSE, COMPOSE_SSH, HERE
 from shardlift.model.finding import FindingTag
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
+from shardlift.planning.rules.scope import RuleStage, rule
 from shardlift.text.printed import named, request
 from shardlift.text.readable import counted, some
 from shardlift.text.remedy import advise
@@ -20,6 +21,7 @@ _ADOPTED_DRIVERS = frozenset({ADOPTED, SSH, HERE, COMPOSE, COMPOSE_SSH})
 _CLOSED_SHARDS = Version(7, 2, 0)  # before, a snapshot with a closed index fails
 
 
+@rule(RuleStage.PLAN, verified_if=lambda rule_input: rule_input.backup_check)
 def indices_backed_up(rule_input: RuleInput) -> Iterator[Finding]:
     """With `--backup-check`: every index is in a successful snapshot, including closed and system indices.
 
@@ -141,6 +143,7 @@ def snapshot_option(rule_input: RuleInput) -> str:
     return "add --snapshot to take one first" if _has_own_repository(rule_input) else ""
 
 
+@rule(RuleStage.PLAN, verified_if=lambda rule_input: rule_input.seen.lacking is not None)
 def way_back_permitted(rule_input: RuleInput) -> Iterator[Finding]:
     """Warns if the account of an adopted cluster with a repository lacks the permissions for restores and rollbacks.
 

@@ -8,6 +8,7 @@ from shardlift.model import ALLOCATION_ENABLE, Finding, Health, NodeSeen, Observ
 from shardlift.model.finding import FindingTag
 from shardlift.planning.advice.changes import keep_replicas
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
+from shardlift.planning.rules.scope import RuleStage, rule
 from shardlift.planning.rules.unassigned import left_behind, unexplained_unassigned, waits_for_node
 from shardlift.text.printed import request
 from shardlift.text.readable import some
@@ -22,6 +23,7 @@ _LOAD_PER_PROCESSOR_MAX = 0.8
 _PENDING_TASKS_MAX = 10
 
 
+@rule(RuleStage.PLAN | RuleStage.NODE)
 def cluster_healthy(rule_input: RuleInput) -> Iterator[Finding]:
     """The cluster is green, or yellow with an explanation for every unassigned replica.
 
@@ -84,6 +86,7 @@ def _surplus_replicas(seen: Observation, name: str) -> str:
     return advise(", or {}, which keeps every started copy", keep_replicas(index, replicas))
 
 
+@rule(RuleStage.PLAN | RuleStage.NODE)
 def cluster_state_at_rest(rule_input: RuleInput) -> Iterator[Finding]:
     """The master has at most 10 pending tasks, and no in-flight shard fetches.
 
@@ -100,6 +103,7 @@ def cluster_state_at_rest(rule_input: RuleInput) -> Iterator[Finding]:
         )
 
 
+@rule(RuleStage.PLAN | RuleStage.NODE)
 def no_running_snapshot(rule_input: RuleInput) -> Iterator[Finding]:
     """No snapshot is running.
 
@@ -117,6 +121,7 @@ def no_running_snapshot(rule_input: RuleInput) -> Iterator[Finding]:
         )
 
 
+@rule(RuleStage.PLAN | RuleStage.NODE)
 def no_running_work(rule_input: RuleInput) -> Iterator[Finding]:
     """No reindex, update by query, delete by query, force merge, shrink, split or clone is running.
 
@@ -137,6 +142,7 @@ def no_running_work(rule_input: RuleInput) -> Iterator[Finding]:
         )
 
 
+@rule(RuleStage.PLAN)
 def no_open_searches(rule_input: RuleInput) -> Iterator[Finding]:
     """Warns if a node to be stopped has open scrolls or points in time.
 
@@ -154,6 +160,7 @@ def no_open_searches(rule_input: RuleInput) -> Iterator[Finding]:
         )
 
 
+@rule(RuleStage.PLAN, verified_if=lambda rule_input: rule_input.load_check)
 def load_low(rule_input: RuleInput) -> Iterator[Finding]:
     """With `--load-check`: each node is below the CSS load limits.
 

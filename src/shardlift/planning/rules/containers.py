@@ -8,11 +8,18 @@ from shardlift.model import Finding, NodeSeen, TaskKind
 from shardlift.model.containers import advise_mount
 from shardlift.model.readiness import DataMount
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
+from shardlift.planning.rules.scope import RestartMode, RuleStage, rule
 from shardlift.text.remedy import advise
 
 _IN_MEMORY = frozenset({"tmpfs", "ramfs"})
 
 
+def _has_only_engine_mount_data(rule_input: RuleInput) -> bool:
+    readiness = rule_input.seen.readiness
+    return readiness is not None and bool(readiness.data_mounts) and not rule_input.hosts
+
+
+@rule(RuleStage.PLAN, verified_if=_has_only_engine_mount_data)
 def data_outlives_container(rule_input: RuleInput) -> Iterator[Finding]:
     """A node in a container has its data on a volume or a bind mount.
 
@@ -49,6 +56,12 @@ def _check_mount(rule_input: RuleInput, member: NodeSeen, mount: DataMount) -> I
         )
 
 
+def _is_adopted_container_cluster(rule_input: RuleInput) -> bool:
+    readiness = rule_input.seen.readiness
+    return readiness is not None and bool(readiness.containers) and bool(rule_input.cluster.id)
+
+
+@rule(RuleStage.PLAN, mode=RestartMode.ROLLING, verified_if=_is_adopted_container_cluster)
 def cluster_stays_reachable(rule_input: RuleInput) -> Iterator[Finding]:
     """Warns if Shardlift has only one URL for several nodes in containers.
 
@@ -67,6 +80,11 @@ def cluster_stays_reachable(rule_input: RuleInput) -> Iterator[Finding]:
         )
 
 
+def _has_compose_hosts(rule_input: RuleInput) -> bool:
+    return any(report.installed.kind == "compose" for report in rule_input.hosts.values())
+
+
+@rule(RuleStage.PLAN | RuleStage.HOSTS, verified_if=_has_compose_hosts)
 def compose_project_ready(rule_input: RuleInput) -> Iterator[Finding]:
     """With `--compose`: the files describe what is running, and each container can be recreated without loss.
 

@@ -26,6 +26,7 @@ from shardlift.model.disk import free_at_flood_stage, free_at_high
 from shardlift.planning.allocation.limits import words
 from shardlift.planning.roles import expected_data
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
+from shardlift.planning.rules.scope import RestartMode, RuleStage, rule
 from shardlift.planning.rules.zones import held_settings
 from shardlift.text.readable import counted, size
 
@@ -57,6 +58,11 @@ class _Pool:
         self.roomiest = tuple(sorted((*self.roomiest, (node.disk_available_bytes or 0, node.name)), reverse=True)[:2])
 
 
+@rule(
+    RuleStage.PLAN,
+    mode=RestartMode.ROLLING,
+    verified_if=lambda rule_input: rule_input.unsaved or bool(rule_input.new_hosts),
+)
 def empty_disk_room(rule_input: RuleInput) -> Iterator[Finding]:
     """A node that rejoins with an empty data directory has enough disk space for its shard copies.
 
@@ -82,6 +88,7 @@ def empty_disk_room(rule_input: RuleInput) -> Iterator[Finding]:
         )
 
 
+@rule(RuleStage.PLAN, mode=RestartMode.ROLLING, verified_if=lambda rule_input: rule_input.unsaved)
 def dead_node_is_down(rule_input: RuleInput) -> Iterator[Finding]:
     """Warns if a node that is replaced with `--no-migrate-data` is still in the cluster.
 
@@ -98,6 +105,7 @@ def dead_node_is_down(rule_input: RuleInput) -> Iterator[Finding]:
             )
 
 
+@rule(RuleStage.PLAN | RuleStage.NODE, mode=RestartMode.ROLLING)
 def disk_room(rule_input: RuleInput) -> Iterator[Finding]:
     """The other nodes of the tier stay below 80% disk usage with the data of an evacuated node.
 
@@ -172,6 +180,7 @@ def _size(seen: Observation, copy: ShardCopy) -> int | None:
     return copy.size_bytes
 
 
+@rule(RuleStage.PLAN | RuleStage.NODE)
 def disk_watermarks(rule_input: RuleInput) -> Iterator[Finding]:
     """No data node is above the low watermark.
 

@@ -13,6 +13,7 @@ from shardlift.planning.estimates.downtime import downtime_words
 from shardlift.planning.roles import expected_data, expected_masters
 from shardlift.planning.rules.leftovers import READ_ONLY
 from shardlift.planning.rules.rule_input import RuleInput, blocks, put_settings, warns
+from shardlift.planning.rules.scope import RestartMode, RuleStage, has_readiness_data, rule
 from shardlift.planning.safety import can_roll
 from shardlift.releases.removed_settings import removed_in
 from shardlift.text.readable import counted, some
@@ -49,6 +50,7 @@ def with_downtime_offer(rule_input: RuleInput, findings: tuple[Finding, ...]) ->
     return tuple(offer if one is first else one for one in findings)
 
 
+@rule(RuleStage.PLAN, mode=RestartMode.FULL_CLUSTER)
 def downtime_needed(rule_input: RuleInput) -> Iterator[Finding]:
     """With `--downtime`: warns if a rolling task is possible instead.
 
@@ -65,6 +67,7 @@ def downtime_needed(rule_input: RuleInput) -> Iterator[Finding]:
     )
 
 
+@rule(RuleStage.PLAN | RuleStage.NODE, mode=RestartMode.FULL_CLUSTER)
 def all_nodes_stop(rule_input: RuleInput) -> Iterator[Finding]:
     """With `--downtime`: every node is in the cluster, and is managed by Shardlift.
 
@@ -90,6 +93,7 @@ def all_nodes_stop(rule_input: RuleInput) -> Iterator[Finding]:
             )
 
 
+@rule(RuleStage.PLAN, mode=RestartMode.FULL_CLUSTER)
 def no_transient_settings(rule_input: RuleInput) -> Iterator[Finding]:
     """With `--downtime`: warns about transient cluster settings, which a full-cluster restart clears.
 
@@ -113,6 +117,7 @@ def no_transient_settings(rule_input: RuleInput) -> Iterator[Finding]:
         )
 
 
+@rule(RuleStage.PLAN, mode=RestartMode.FULL_CLUSTER, verified_if=has_readiness_data)
 def cluster_can_form(rule_input: RuleInput) -> Iterator[Finding]:
     """With `--downtime`: the `gateway.*` settings of the master-eligible nodes allow the cluster to recover.
 

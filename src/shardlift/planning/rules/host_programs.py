@@ -8,9 +8,15 @@ from collections.abc import Iterator
 from shardlift.model import Finding, HostReport, TaskKind
 from shardlift.model.host_programs import MissingPrograms, Purpose
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
+from shardlift.planning.rules.scope import RuleStage, rule
 from shardlift.text.readable import some
 
 
+def _has_host_installations(rule_input: RuleInput) -> bool:
+    return any(report.installed.kind not in {"", "compose"} for report in rule_input.hosts.values())
+
+
+@rule(RuleStage.PLAN | RuleStage.HOSTS, verified_if=_has_host_installations)
 def host_programs_installed(rule_input: RuleInput) -> Iterator[Finding]:
     """With `--ssh` or `--here`: each host has the programs that the task needs.
 

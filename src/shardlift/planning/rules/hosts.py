@@ -12,6 +12,7 @@ from shardlift.planning.advice.system_indices import disposable, is_system, rebu
 from shardlift.planning.paths.versions import cannot_open, hop_allowed, opens_read_only
 from shardlift.planning.rules.next_start import host_quiet
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
+from shardlift.planning.rules.scope import UPGRADES, RuleStage, has_host_reports, rule
 from shardlift.releases.built_in import is_built_in
 from shardlift.releases.dates import releases
 from shardlift.text.printed import request
@@ -55,6 +56,7 @@ _REHEARSED = {  # how to report the answer, the reason, and the remedy
 }
 
 
+@rule(RuleStage.PLAN, kinds=UPGRADES)
 def target_differs(rule_input: RuleInput) -> Iterator[Finding]:
     """At least one node is not running the target image.
 
@@ -68,6 +70,7 @@ def target_differs(rule_input: RuleInput) -> Iterator[Finding]:
         )
 
 
+@rule(RuleStage.PLAN, kinds=UPGRADES)
 def version_hop_allowed(rule_input: RuleInput) -> Iterator[Finding]:
     """Each running version can be upgraded directly to the target.
 
@@ -148,6 +151,7 @@ def _third_version(rule_input: RuleInput, running: set[Version]) -> Iterator[Fin
         )
 
 
+@rule(RuleStage.PLAN | RuleStage.NODE)
 def index_compatible(rule_input: RuleInput) -> Iterator[Finding]:
     """The target version can open every index, including closed, hidden and system indices.
 
@@ -183,6 +187,7 @@ def _rebuild(rule_input: RuleInput, index: IndexSeen) -> str:
     return advise("{}; or {}", ways, delete_index(name))
 
 
+@rule(RuleStage.PLAN, verified_if=lambda rule_input: not rule_input.operated)
 def java_available(rule_input: RuleInput) -> Iterator[Finding]:
     """On a local cluster: the machine has a JVM that the target version supports, with the required modules.
 
@@ -198,6 +203,7 @@ def java_available(rule_input: RuleInput) -> Iterator[Finding]:
         )
 
 
+@rule(RuleStage.PLAN | RuleStage.HOSTS, verified_if=lambda rule_input: rule_input.image_plugins is not None)
 def plugins_available(rule_input: RuleInput) -> Iterator[Finding]:
     """On a local cluster: the target image has every plugin that the nodes use.
 
@@ -221,6 +227,7 @@ def plugins_available(rule_input: RuleInput) -> Iterator[Finding]:
             )
 
 
+@rule(RuleStage.PLAN | RuleStage.HOSTS, kinds=UPGRADES, verified_if=has_host_reports)
 def hosts_ready(rule_input: RuleInput) -> Iterator[Finding]:
     """With host access: each host can get the target version and its plugins, and nothing on it interferes with the
     upgrade.
@@ -249,6 +256,11 @@ def hosts_ready(rule_input: RuleInput) -> Iterator[Finding]:
                 )
 
 
+def _has_rehearsal(rule_input: RuleInput) -> bool:
+    return any(report.rehearsal for report in rule_input.hosts.values())
+
+
+@rule(RuleStage.PLAN | RuleStage.HOSTS, kinds=UPGRADES, verified_if=_has_rehearsal)
 def target_starts(rule_input: RuleInput) -> Iterator[Finding]:
     """With host access: a sandboxed copy of each node starts with the target version and the node's metadata.
 

@@ -9,6 +9,7 @@ from shardlift.model import Finding, NodeSeen, Observation, Readiness, TaskKind,
 from shardlift.model.disk import free_at_flood_stage, free_at_high
 from shardlift.planning.rules.backups import snapshot_needed, snapshot_option
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
+from shardlift.planning.rules.scope import UPGRADES, RestartMode, RuleStage, rule
 from shardlift.releases.node_storage import find_external_storage
 from shardlift.text.readable import release_name, size, some
 from shardlift.text.remedy import advise
@@ -20,6 +21,7 @@ _REFUSED = {
 }
 
 
+@rule(RuleStage.PLAN)
 def upgrade_finalized(rule_input: RuleInput) -> Iterator[Finding]:
     """The hosts have no rollback data from an earlier upgrade.
 
@@ -42,6 +44,7 @@ def upgrade_finalized(rule_input: RuleInput) -> Iterator[Finding]:
     )
 
 
+@rule(RuleStage.PLAN, mode=RestartMode.FULL_CLUSTER, kinds=UPGRADES)
 def way_back_exists(rule_input: RuleInput) -> Iterator[Finding]:
     """An upgrade with `--downtime` can save rollback data, or every index is in a snapshot.
 
@@ -94,6 +97,7 @@ def _obstacles(rule_input: RuleInput) -> Iterator[tuple[str, str, str]]:
         yield some(names), problem, f"fix the cause, or {accept}"
 
 
+@rule(RuleStage.PLAN, mode=RestartMode.FULL_CLUSTER, kinds=UPGRADES, verified_if=lambda rule_input: rule_input.keeps)
 def kept_files_fit(rule_input: RuleInput) -> Iterator[Finding]:
     """An upgrade with `--downtime` has enough disk space for the rollback data, below the watermarks.
 

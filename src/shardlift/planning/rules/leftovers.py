@@ -11,6 +11,7 @@ from shardlift.planning.advice.changes import change_indices, change_settings, l
 from shardlift.planning.allocation.filters import matches
 from shardlift.planning.allocation.limits import words
 from shardlift.planning.rules.rule_input import RuleInput, blocks, put_index, put_settings, warns
+from shardlift.planning.rules.scope import RuleStage, rule
 from shardlift.text.printed import request
 from shardlift.text.readable import some
 from shardlift.text.remedy import advise, join_remedies
@@ -55,6 +56,7 @@ def foreign_excludes(rule_input: RuleInput) -> Iterator[ForeignExclude]:
             yield ForeignExclude(key, list(foreign), frozenset().union(*foreign.values()), undo)
 
 
+@rule(RuleStage.PLAN)
 def no_leftover_excludes(rule_input: RuleInput) -> Iterator[Finding]:
     """No allocation exclusion from another client matches a node.
 
@@ -68,6 +70,7 @@ def no_leftover_excludes(rule_input: RuleInput) -> Iterator[Finding]:
         )
 
 
+@rule(RuleStage.PLAN | RuleStage.NODE)
 def voting_exclusions_clean(rule_input: RuleInput) -> Iterator[Finding]:
     """There are no voting exclusions other than Shardlift's own.
 
@@ -85,6 +88,7 @@ def voting_exclusions_clean(rule_input: RuleInput) -> Iterator[Finding]:
         )
 
 
+@rule(RuleStage.PLAN)
 def bootstrap_over(rule_input: RuleInput) -> Iterator[Finding]:
     """Warns if a node of an adopted cluster still has `cluster.initial_master_nodes` or its OpenSearch equivalent.
 
@@ -108,6 +112,7 @@ def bootstrap_over(rule_input: RuleInput) -> Iterator[Finding]:
         )
 
 
+@rule(RuleStage.PLAN)
 def allocation_enabled(rule_input: RuleInput) -> Iterator[Finding]:
     """Shard allocation is enabled for the cluster and for each index.
 
@@ -134,6 +139,7 @@ def allocation_enabled(rule_input: RuleInput) -> Iterator[Finding]:
             )
 
 
+@rule(RuleStage.PLAN)
 def cluster_writable(rule_input: RuleInput) -> Iterator[Finding]:
     """The cluster has no read-only block, and is not migrating to a remote store.
 

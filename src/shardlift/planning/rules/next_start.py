@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 from shardlift.model import EngineKind, Finding, HostReport, TaskKind
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
+from shardlift.planning.rules.scope import RuleStage, has_host_reports, rule
 from shardlift.planning.rules.versions import check_installed_version
 from shardlift.text.printed import command
 from shardlift.text.readable import some
@@ -15,6 +16,7 @@ _CERTIFICATE_S = 14 * 86_400
 _CLOCK_S = 60
 
 
+@rule(RuleStage.PLAN | RuleStage.HOSTS, verified_if=has_host_reports)
 def node_can_start(rule_input: RuleInput) -> Iterator[Finding]:
     """With host access: each node to be stopped can start again.
 

@@ -13,6 +13,7 @@ from shardlift.model import EngineKind, Finding, Node
 from shardlift.planning.plan.votes import masters_at_once
 from shardlift.planning.roles import TIERS, eligible, expected_masters, tier
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
+from shardlift.planning.rules.scope import RestartMode, RuleStage, rule
 from shardlift.planning.safety import last_copies
 from shardlift.text.readable import counted, some
 
@@ -47,6 +48,7 @@ def _walk(rule_input: RuleInput) -> Iterator[_Batch]:
         away -= {node.name for node in nodes}
 
 
+@rule(RuleStage.PLAN | RuleStage.BATCHES | RuleStage.NODE, mode=RestartMode.ROLLING)
 def unavailable_budget(rule_input: RuleInput) -> Iterator[Finding]:
     """No more nodes are down at the same time than the plan allows: one, or its largest batch.
 
@@ -73,6 +75,8 @@ def _too_many(rule_input: RuleInput, whom: str, evidence: str) -> Finding:
     )
 
 
+# The order is not rechecked before each node: it was safe when planned, and the elected master may have changed since.
+@rule(RuleStage.BATCHES, mode=RestartMode.ROLLING)
 def tier_order(rule_input: RuleInput) -> Iterator[Finding]:
     """Colder tiers go first: frozen, cold, warm, hot, other data, no data.
 
@@ -100,6 +104,7 @@ def tier_order(rule_input: RuleInput) -> Iterator[Finding]:
                 )
 
 
+@rule(RuleStage.BATCHES | RuleStage.NODE, mode=RestartMode.ROLLING)
 def one_master_at_a_time(rule_input: RuleInput) -> Iterator[Finding]:
     """A master-eligible node stops only while all others are in the cluster, and a batch contains at most one.
 
@@ -124,6 +129,7 @@ def one_master_at_a_time(rule_input: RuleInput) -> Iterator[Finding]:
             )
 
 
+@rule(RuleStage.BATCHES | RuleStage.NODE, mode=RestartMode.ROLLING)
 def last_old_master(rule_input: RuleInput) -> Iterator[Finding]:
     """The last old master-eligible node waits for all other old nodes.
 
@@ -149,6 +155,7 @@ def last_old_master(rule_input: RuleInput) -> Iterator[Finding]:
             )
 
 
+@rule(RuleStage.BATCHES, mode=RestartMode.ROLLING)
 def no_shared_shards(rule_input: RuleInput) -> Iterator[Finding]:
     """No two nodes of a batch hold copies of the same shard.
 
@@ -172,6 +179,7 @@ def no_shared_shards(rule_input: RuleInput) -> Iterator[Finding]:
             )
 
 
+@rule(RuleStage.BATCHES, mode=RestartMode.ROLLING)
 def tier_stays(rule_input: RuleInput) -> Iterator[Finding]:
     """No batch contains all nodes of a data tier.
 

@@ -10,6 +10,7 @@ from shardlift.planning.advice.changes import change_settings, delete_index, dro
 from shardlift.planning.allocation.limits import words
 from shardlift.planning.roles import expected_data
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
+from shardlift.planning.rules.scope import RestartMode, RuleStage, rule
 from shardlift.text.printed import request
 from shardlift.text.readable import counted, some
 from shardlift.text.remedy import advise
@@ -27,6 +28,7 @@ _COPIES_LEFT_MIN = 2  # the loss of one more node then loses no data
 _WARM = Version(3, 0, 0)
 
 
+@rule(RuleStage.PLAN, mode=RestartMode.ROLLING)
 def copies_fit(rule_input: RuleInput) -> Iterator[Finding]:
     """With `drain`, all copies of a shard fit on the other nodes: replicas + 1 <= data nodes - 1.
 
@@ -68,6 +70,7 @@ def replicas_needed(index: IndexSeen) -> int:
     return int(low) if low.isdecimal() else index.replicas
 
 
+@rule(RuleStage.PLAN, mode=RestartMode.ROLLING)
 def zones_present(rule_input: RuleInput) -> Iterator[Finding]:
     """Each forced awareness value has a data node, or is about to get one.
 
@@ -104,6 +107,7 @@ def zones_present(rule_input: RuleInput) -> Iterator[Finding]:
             )
 
 
+@rule(RuleStage.PLAN | RuleStage.NODE, mode=RestartMode.ROLLING)
 def closed_indices_replicated(rule_input: RuleInput) -> Iterator[Finding]:
     """With `drain`, the routing table includes every closed index.
 
@@ -129,6 +133,7 @@ def closed_indices_replicated(rule_input: RuleInput) -> Iterator[Finding]:
             )
 
 
+@rule(RuleStage.PLAN)
 def shard_limit_room(rule_input: RuleInput) -> Iterator[Finding]:
     """The cluster stays within `cluster.max_shards_per_node` while one node is down.
 
@@ -196,6 +201,7 @@ def _find_exhausted_limit(rule_input: RuleInput, shards: int) -> Iterator[Findin
     )
 
 
+@rule(RuleStage.PLAN)
 def searchable_snapshots(rule_input: RuleInput) -> Iterator[Finding]:
     """Warns about indices mounted from a snapshot, because each relocation reads from the repository again.
 
@@ -240,6 +246,7 @@ def _search_nodes(rule_input: RuleInput, *, mounted: bool) -> Iterator[Finding]:
             )
 
 
+@rule(RuleStage.PLAN, mode=RestartMode.ROLLING)
 def dangling_indices(rule_input: RuleInput) -> Iterator[Finding]:
     """Warns about indices that are on disk but not in the cluster state (`GET _dangling`).
 

@@ -6,7 +6,9 @@ import re
 from collections.abc import Iterator
 
 from shardlift.model import EngineKind, Finding, Image, Version
+from shardlift.planning.rules.readiness import is_release_change
 from shardlift.planning.rules.rule_input import RuleInput, warns
+from shardlift.planning.rules.scope import UPGRADES, RuleStage, has_readiness_data, rule
 from shardlift.releases.packages import DATA_NODE, WAZUH, Product, product_at
 from shardlift.text.readable import some
 
@@ -20,6 +22,7 @@ _GRAYLOG_VERSIONS = "https://go2docs.graylog.org/current/downloading_and_install
 _GRAYLOG_ELASTICSEARCH = Version(7, 10, 2)
 
 
+@rule(RuleStage.PLAN, kinds=UPGRADES, only_if=is_release_change, verified_if=has_readiness_data)
 def wazuh_supported(rule_input: RuleInput) -> Iterator[Finding]:
     """Warns if the nodes are Wazuh indexers, or if Wazuh writes to the cluster and the major version changes.
 
@@ -48,6 +51,7 @@ def wazuh_supported(rule_input: RuleInput) -> Iterator[Finding]:
         )
 
 
+@rule(RuleStage.PLAN, kinds=UPGRADES, only_if=is_release_change, verified_if=has_readiness_data)
 def graylog_supported(rule_input: RuleInput) -> Iterator[Finding]:
     """Warns if the nodes are Graylog Data Nodes, or if Graylog uses the cluster and the minor version changes.
 

@@ -13,6 +13,7 @@ from shardlift.planning.advice.changes import change_indices
 from shardlift.planning.paths.versions import cannot_open
 from shardlift.planning.rules.leftovers import removal
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
+from shardlift.planning.rules.scope import UPGRADES, RuleStage, has_readiness_data, rule
 from shardlift.releases.jvm_options import refused_options
 from shardlift.releases.known_faults import KnownFault, faults_of
 from shardlift.releases.removed_settings import removed_in
@@ -30,6 +31,7 @@ _OPENSEARCH_3 = 3
 _FIRST_AFTER_XPACK_PREFIX = 7
 
 
+@rule(RuleStage.PLAN, kinds=UPGRADES, verified_if=has_readiness_data)
 def known_faults(rule_input: RuleInput) -> Iterator[Finding]:
     """The target version has no known issue that affects this cluster.
 
@@ -75,6 +77,11 @@ def find_old_releases(rule_input: RuleInput) -> set[tuple[EngineKind, Version]]:
     return releases - {(target.engine, target.version)}
 
 
+def is_release_change(rule_input: RuleInput) -> bool:
+    """Return false if all nodes already run the target, in which case warnings about the change would be wrong."""
+    return bool(find_old_releases(rule_input))
+
+
 def _in_files(rule_input: RuleInput, key: str, value: str) -> list[str]:
     """Return the nodes whose file has this value."""
     ready = rule_input.seen.readiness
@@ -89,6 +96,7 @@ def _in_force(rule_input: RuleInput, key: str, value: str) -> bool:
     return settings.effective(key) == value or bool(_in_files(rule_input, key, value))
 
 
+@rule(RuleStage.PLAN, kinds=UPGRADES, verified_if=has_readiness_data)
 def deprecations_resolved(rule_input: RuleInput) -> Iterator[Finding]:
     """The Elasticsearch deprecation API (`GET _migration/deprecations`) reports nothing for the next major version.
 
@@ -150,6 +158,7 @@ def _listing(rule_input: RuleInput) -> str:
     return request("GET /_xpack/migration/deprecations" if from_6 else "GET /_migration/deprecations")
 
 
+@rule(RuleStage.PLAN, kinds=UPGRADES, verified_if=has_readiness_data)
 def security_documents_current(rule_input: RuleInput) -> Iterator[Finding]:
     """OpenSearch 3 can read the security plugin's users and roles.
 
@@ -200,6 +209,7 @@ def _advise_removal_from_files(rule_input: RuleInput, key: str) -> str:
     return f"remove it from {places}, recreate those nodes' containers one at a time"
 
 
+@rule(RuleStage.PLAN, kinds=UPGRADES, verified_if=has_readiness_data)
 def clients_supported(rule_input: RuleInput) -> Iterator[Finding]:
     """No client is too old for the target version.
 
@@ -239,6 +249,11 @@ def clients_supported(rule_input: RuleInput) -> Iterator[Finding]:
         )
 
 
+@rule(
+    RuleStage.PLAN,
+    kinds=UPGRADES,
+    verified_if=lambda rule_input: has_readiness_data(rule_input) and rule_input.operated,
+)
 def own_java_fits(rule_input: RuleInput) -> Iterator[Finding]:
     """Warns if a node uses a custom JVM that the target version does not support.
 
@@ -267,6 +282,11 @@ def _needs_other_java(host: HostSeen, target: Image) -> bool:
     return host.own_java and host.java is not None and not target.java_min <= host.java <= target.java_max
 
 
+@rule(
+    RuleStage.PLAN,
+    kinds=UPGRADES,
+    verified_if=lambda rule_input: has_readiness_data(rule_input) and not rule_input.translates,
+)
 def jvm_options_fit(rule_input: RuleInput) -> Iterator[Finding]:
     """Warns if the target version does not start with an old `jvm.options`, on hosts that Shardlift does not modify.
 
@@ -299,6 +319,7 @@ def jvm_options_fit(rule_input: RuleInput) -> Iterator[Finding]:
             )
 
 
+@rule(RuleStage.PLAN, verified_if=has_readiness_data)
 def certificates_valid(rule_input: RuleInput) -> Iterator[Finding]:
     """The certificates of the responding node, and those at all cluster URLs, are valid for at least 14 more days.
 
@@ -328,6 +349,7 @@ def certificates_valid(rule_input: RuleInput) -> Iterator[Finding]:
         )
 
 
+@rule(RuleStage.PLAN, kinds=UPGRADES, only_if=is_release_change, verified_if=has_readiness_data)
 def others_in_order(rule_input: RuleInput) -> Iterator[Finding]:
     """Warns about monitoring clusters and remote clusters, and about Kibana or Dashboards before a major upgrade.
 

@@ -10,6 +10,7 @@ from shardlift.planning.advice.changes import change_indices, delete_index
 from shardlift.planning.paths.reindexing import survives_rebuild
 from shardlift.planning.paths.versions import cannot_open
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
+from shardlift.planning.rules.scope import UPGRADES, RuleStage, has_readiness_data, rule
 from shardlift.releases.removed_settings import RemovedSetting, removed_in
 from shardlift.text.printed import request
 from shardlift.text.readable import some
@@ -19,6 +20,7 @@ _ARCHIVED = "archived."
 _OPENSEARCH_2 = 2
 
 
+@rule(RuleStage.PLAN, kinds=UPGRADES, verified_if=has_readiness_data)
 def no_removed_settings(rule_input: RuleInput) -> Iterator[Finding]:
     """The target version supports all settings in templates, indices, and files that Shardlift does not translate.
 

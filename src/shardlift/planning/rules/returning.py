@@ -12,6 +12,7 @@ from shardlift.planning.allocation.returning import Rejoin, Unassignable, unassi
 from shardlift.planning.rules.leftovers import foreign_excludes
 from shardlift.planning.rules.placement import zones_present
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
+from shardlift.planning.rules.scope import RuleStage, rule
 from shardlift.text.printed import named
 from shardlift.text.readable import some
 
@@ -22,6 +23,7 @@ _FINDINGS_MAX = 20
 _AS_FOR_MOVES = frozenset({"filter", "shards_limit", "enable", "data_tier"})
 
 
+@rule(RuleStage.PLAN | RuleStage.NODE, only_if=lambda rule_input: not rule_input.downtime or rule_input.node is None)
 def copies_can_return(rule_input: RuleInput) -> Iterator[Finding]:
     """Each shard copy on a node to be stopped can be allocated again afterwards, to that node or another one.
 

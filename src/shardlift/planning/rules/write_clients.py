@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from shardlift.model import EngineKind, Finding
 from shardlift.planning.rules.readiness import OVERRIDE
 from shardlift.planning.rules.rule_input import RuleInput, warns
+from shardlift.planning.rules.scope import UPGRADES, RuleStage, has_readiness_data, rule
 from shardlift.text.printed import named, request
 from shardlift.text.readable import release_name, some
 
@@ -19,6 +20,7 @@ _BUILT_IN_FORMAT = re.compile("year|week|date|time|hour|epoch", re.IGNORECASE)
 _CHANGED_LETTERS = frozenset("YCxZz")
 
 
+@rule(RuleStage.PLAN, kinds=UPGRADES, verified_if=has_readiness_data)
 def write_clients_supported(rule_input: RuleInput) -> Iterator[Finding]:
     """Warns if the upgrade is known to break log shippers.
 
@@ -52,6 +54,7 @@ def write_clients_supported(rule_input: RuleInput) -> Iterator[Finding]:
         )
 
 
+@rule(RuleStage.PLAN, kinds=UPGRADES, verified_if=has_readiness_data)
 def date_formats_compatible(rule_input: RuleInput) -> Iterator[Finding]:
     """Warns if an Elasticsearch 6 template has a date pattern whose meaning changes.
 

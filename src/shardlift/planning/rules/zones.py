@@ -13,6 +13,7 @@ from shardlift.planning.roles import expected_data
 from shardlift.planning.rules.placement import replicas_needed
 from shardlift.planning.rules.replica_balance import balance_findings
 from shardlift.planning.rules.rule_input import RuleInput, blocks, put_settings, warns
+from shardlift.planning.rules.scope import RestartMode, RuleStage, rule
 from shardlift.text.readable import some
 from shardlift.text.remedy import advise
 
@@ -100,6 +101,7 @@ def _awareness_finding(rule_input: RuleInput) -> Finding:
     )
 
 
+@rule(RuleStage.PLAN, mode=RestartMode.ROLLING, verified_if=lambda rule_input: bool(rule_input.to_zones))
 def zone_ceiling(rule_input: RuleInput) -> Iterator[Finding]:
     """After a zone change, every shard copy can be allocated.
 

@@ -71,7 +71,7 @@ class CheckReport:
 
     def unless_up_to_date(self) -> CheckReport:
         """Return the report for someone who has named no target: nothing to do is no obstacle then."""
-        up_to_date = any(finding.rule == target_differs.__name__ for finding in self.findings)
+        up_to_date = any(finding.rule == target_differs.id for finding in self.findings)
         return replace(self, findings=(), rules_held=()) if up_to_date else self
 
     @property

@@ -1,0 +1,91 @@
+"""The `@rule` decorator, with which each rule declares when it runs."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterator
+from dataclasses import dataclass
+from enum import Flag, auto
+
+from shardlift.model import Finding, TaskKind
+from shardlift.planning.rules.rule_input import RuleInput
+
+RuleFunction = Callable[[RuleInput], Iterator[Finding]]
+Condition = Callable[[RuleInput], bool]
+
+UPGRADES = (TaskKind.UPGRADING,)
+
+
+class RuleStage(Flag):
+    """The points at which a rule runs."""
+
+    PLAN = auto()
+    """For the whole cluster, before a task exists."""
+    HOSTS = auto()
+    """After the hosts are prepared. The rule reports nothing before that, so the plan must not depend on it."""
+    BATCHES = auto()
+    """For a proposed order of batches."""
+    NODE = auto()
+    """Immediately before a node stops, because the result can change during a task."""
+
+
+class RestartMode(Flag):
+    """Whether nodes stop while the others keep running, or all together."""
+
+    ROLLING = auto()
+    FULL_CLUSTER = auto()
+    ANY = ROLLING | FULL_CLUSTER
+
+
+@dataclass(frozen=True, slots=True)
+class Rule:
+    """A check and its scope. See `rule` for the fields."""
+
+    check: RuleFunction
+    stages: RuleStage
+    mode: RestartMode
+    kinds: Collection[TaskKind]
+    only_if: Condition | None
+    verified_if: Condition | None
+
+    def __call__(self, rule_input: RuleInput) -> Iterator[Finding]:
+        """Run the check, regardless of its scope."""
+        return self.check(rule_input)
+
+    @property
+    def id(self) -> str:
+        """The public rule ID, which is the name of the function."""
+        return self.check.__name__
+
+    def is_applicable(self, rule_input: RuleInput) -> bool:
+        mode = RestartMode.FULL_CLUSTER if rule_input.downtime else RestartMode.ROLLING
+        if mode not in self.mode or rule_input.kind not in self.kinds:
+            return False
+        return self.only_if is None or self.only_if(rule_input)
+
+    def can_verify(self, rule_input: RuleInput) -> bool:
+        """Return whether the absence of findings means that the rule has passed."""
+        return self.is_applicable(rule_input) and (self.verified_if is None or self.verified_if(rule_input))
+
+
+def rule(
+    stages: RuleStage,
+    *,
+    mode: RestartMode = RestartMode.ANY,
+    kinds: Collection[TaskKind] = tuple(TaskKind),
+    only_if: Condition | None = None,
+    verified_if: Condition | None = None,
+) -> Callable[[RuleFunction], Rule]:
+    """Declare a rule that runs at `stages`, for tasks that match `mode`, `kinds` and `only_if`.
+
+    If `verified_if` is false, the rule still runs, but is not reported as passed. Use it for a rule that can be
+    disabled, or whose data can be missing.
+    """
+    return lambda check: Rule(check, stages, mode, kinds, only_if, verified_if)
+
+
+def has_readiness_data(rule_input: RuleInput) -> bool:
+    return rule_input.seen.readiness is not None
+
+
+def has_host_reports(rule_input: RuleInput) -> bool:
+    return bool(rule_input.hosts)
