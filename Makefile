@@ -161,60 +161,60 @@ serve: $(STAMP) ## the API and the runner, in the foreground
 	@$(BIN)/shardlift serve $(ARGS)
 
 sim: $(STAMP) ## simulated upgrades under faults (SEEDS=2000, or SEED=17 to repeat one with its transcript; ARGS="--first 1000000" for paths, 2000000 for rollbacks, 3000000 for reverts)
-	@$(BIN)/python -m shardlift.trials $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),200)) $(ARGS)
+	@$(BIN)/python -m trials $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),200)) $(ARGS)
 
 bench-moves: $(STAMP) ## bytes and time of each strategy and of plain scripts, simulated and real (ARGS="--simulated 10 --real 3")
 	@echo "== bench-moves: each strategy and plain scripts, on simulated and on real nodes"
-	@$(BIN)/python tools/bench_moves.py $(ARGS)
+	@$(BIN)/python -m benchmarks.moves $(ARGS)
 
 bench-api: $(STAMP) ## UpgradeDetail polls per second, from 10 to 10,000 tasks, compared with moto
 	@echo "== bench-api: preparing state directories and servers; moto is installed in a separate venv"
-	@$(BIN)/python tools/bench_api.py $(ARGS)
+	@$(BIN)/python -m benchmarks.api $(ARGS)
 
 bench-check: $(STAMP) ## time and memory of check without REST, for clusters of 10 to 1,000 nodes
 	@echo "== bench-check: rules, plan and dry run, each size in a separate process"
-	@$(BIN)/python tools/bench_check.py $(ARGS)
+	@$(BIN)/python -m benchmarks.check $(ARGS)
 
 bench-check-url: $(STAMP) ## requests, bytes, time and memory of check URL on a cluster of 1,000 nodes (ARGS="--nodes 100")
 	@echo "== bench-check-url: the command against a fake cluster"
-	@PYTHONPATH=. $(BIN)/python tools/bench_check_url.py $(ARGS)
+	@$(BIN)/python -m benchmarks.check_url $(ARGS)
 
 bench-hosts: $(STAMP) ## an Ansible playbook and Shardlift upgrade the same cluster on real hosts; needs root (ARGS="--rounds 1")
 	@echo "== bench-hosts: 18 upgrades of three hosts, under a client; each takes minutes"
-	@PYTHONPATH=. $(BIN)/python tools/bench_hosts.py $(ARGS)
+	@$(BIN)/python -m benchmarks.hosts $(ARGS)
 
 bench-downtime: $(STAMP) ## the downtime of one real node, with a plain script and with Shardlift; needs root (ARGS="--rounds 1")
 	@echo "== bench-downtime: six upgrades of one host, under a client; each takes a minute"
-	@PYTHONPATH=. $(BIN)/python tools/bench_downtime.py $(ARGS)
+	@$(BIN)/python -m benchmarks.downtime $(ARGS)
 
 bench-compose: $(STAMP) ## the downtime of one real node, with `docker compose up -d` and with Shardlift; needs root (ARGS="--rounds 1")
 	@echo "== bench-compose: six upgrades of one container, under a client; each takes a minute"
-	@PYTHONPATH=. $(BIN)/python tools/bench_compose.py $(ARGS)
+	@$(BIN)/python -m benchmarks.compose $(ARGS)
 
 bench-compare: $(STAMP) ## time and memory of a comparison on a real host, also with ten times the data; needs root
 	@echo "== bench-compare: two comparisons of ten indices; each takes minutes"
-	@PYTHONPATH=. $(BIN)/python tools/bench_compare.py $(ARGS)
+	@$(BIN)/python -m benchmarks.compare $(ARGS)
 
 bench-many-hosts: $(STAMP) ## time and memory while 100 simulated hosts stage and rehearse an upgrade (ARGS="--hosts 500")
 	@echo "== bench-many-hosts: SSH servers on loopback addresses imitate the host agent"
-	@$(BIN)/python tools/bench_many_hosts.py $(ARGS)
+	@$(BIN)/python -m benchmarks.many_hosts $(ARGS)
 
 bench-large: $(STAMP) ## `cluster show` for 100 and 1,000 nodes, and a watched upgrade of 1,000 nodes (ARGS="--nodes 300")
 	@echo "== bench-large: a fake cluster and a simulated one; this takes about five minutes"
-	@PYTHONPATH=. $(BIN)/python tools/bench_large.py $(ARGS)
+	@$(BIN)/python -m benchmarks.large $(ARGS)
 
 bench-pages: $(STAMP) ## server load from 200 browser tabs that show a 100-node upgrade (ARGS="--pages 50")
 	@echo "== bench-pages: a simulated cluster without, with, and again without open tabs; this takes five minutes"
-	@$(BIN)/python tools/bench_pages.py $(ARGS)
+	@$(BIN)/python -m benchmarks.pages $(ARGS)
 
 bench-workers: $(STAMP) ## 2,000 upgrades by 1, 2 and 4 workers on PostgreSQL: time and cost (ARGS="--clusters 200 --workers 2")
 	@$(PROGRAMS) postgresql
 	@echo "== bench-workers: creates the clusters and submits the upgrades, which takes minutes, and then starts the workers"
-	@PYTHONPATH=. $(BIN)/python tools/bench_workers.py $(ARGS)
+	@$(BIN)/python -m benchmarks.workers $(ARGS)
 
 bench-emulator: $(STAMP) ## 500 concurrent simulated upgrades, with faults, in one process (ARGS="--clusters 100")
 	@echo "== bench-emulator: creates the clusters, upgrades them together, and retries until all have succeeded"
-	@$(BIN)/python tools/bench_emulator.py $(ARGS)
+	@$(BIN)/python -m benchmarks.emulator $(ARGS)
 
 wheel: $(STAMP) ## dist/shardlift-VERSION-py3-none-any.whl, for `uv tool install` and `pipx install`
 	@rm -f dist/shardlift-*.whl  # so that the commands of docs/production.md find one wheel

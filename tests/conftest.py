@@ -52,7 +52,7 @@ def pytest_asyncio_loop_factories(item: pytest.Item) -> Mapping[str, Callable[[]
     """Run the tests of modules with `VIRTUAL_TIME = True` in a loop in which waiting takes no time."""
     if not getattr(getattr(item, "module", None), "VIRTUAL_TIME", False):
         return {"real": asyncio.new_event_loop}
-    from shardlift.trials.time import VirtualLoop
+    from trials.time import VirtualLoop
 
     return {"virtual": VirtualLoop}
 

@@ -18,7 +18,6 @@ from typing import TypeVar
 
 import httpx
 from jgo.maven import MavenContext
-from tests.engine.cluster import real_cluster, shared_images
 
 from shardlift.config.settings import load_settings
 from shardlift.hosts.configuration.translate import BOOTSTRAP
@@ -27,6 +26,7 @@ from shardlift.hosts.local import jvm
 from shardlift.images.catalogue import Catalogue
 from shardlift.images.store import ImageStore
 from shardlift.model import EngineKind, Image, Version
+from tests.engine.cluster import real_cluster, shared_images
 
 ROOT = Path(__file__).parents[1]
 _CACHE = ROOT / ".cache" / "settings"

@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import Any
 
 from earlier_release import python_of
+
 from tests.support.clusters.rest_cluster import Member, RestCluster, serving
 
 ROOT = Path(__file__).parents[1]

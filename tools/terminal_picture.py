@@ -19,6 +19,7 @@ from threading import Thread, Timer
 from rich.cells import cell_len
 from rich.console import Console
 from rich.text import Text
+
 from tests.support.terminal import screens, terminal
 
 TARGET = Path(__file__).parents[1] / "docs" / "images" / "terminal.svg"

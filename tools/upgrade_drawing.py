@@ -7,14 +7,13 @@ import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
-from tests.support.clusters.worlds import NEW, OLD, open_lab
-
 from shardlift.execution.executor import Event
 from shardlift.model import CopyState, Strategy, SubStep
 from shardlift.simulator.parts import IndexSpec
 from shardlift.simulator.world import World
 from shardlift.text.logs import configure_logs, only_warnings
-from shardlift.trials.time import VirtualLoop
+from tests.support.clusters.worlds import NEW, OLD, open_lab
+from trials.time import VirtualLoop
 
 TARGET = Path(__file__).parents[1] / "docs" / "images" / "upgrade.svg"
 _LEFT, _NODE, _ROW, _CHIP = 290, 200, 62, 36

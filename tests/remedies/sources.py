@@ -10,8 +10,10 @@ from functools import cache
 from pathlib import Path
 
 import shardlift
+import trials
 
 ROOT = Path(shardlift.__file__).parent
+_TRIALS = Path(trials.__file__).parent
 # They only pretend, describe our own API, or name in an error the request that has failed.
 _NO_REMEDIES = (
     "simulator/",
@@ -68,12 +70,13 @@ def _texts_in(node: ast.AST) -> Iterator[str]:
 @cache
 def texts() -> tuple[tuple[Path, Text], ...]:
     found = []
-    for file in sorted(ROOT.rglob("*.py")):
+    for file in sorted((*ROOT.rglob("*.py"), *_TRIALS.rglob("*.py"))):
+        path = file.relative_to(ROOT if file.is_relative_to(ROOT) else _TRIALS.parent)
         module = ast.parse(file.read_text("utf-8"))
         for top in module.body:
             for part in top.body if isinstance(top, ast.ClassDef) else [top]:
                 name = getattr(part, "name", None) or ast.unparse(part).split()[0].rstrip(":")
-                found += [(file.relative_to(ROOT), Text(f"{file.stem}.{name}", text)) for text in _texts_in(part)]
+                found += [(path, Text(f"{file.stem}.{name}", text)) for text in _texts_in(part)]
     return tuple(found)
 
 

@@ -11,8 +11,8 @@ from shardlift.errors import RefusedError, UsageError
 from shardlift.execution.executor import Event
 from shardlift.model import Gates, OnBreach, Policy, StepStatus, Strategy, TaskStatus, WaitAction, WaitKind, Window
 from shardlift.model.requests import PolicyChange
-from shardlift.trials.time import EPOCH
 from tests.support.clusters.worlds import Lab, Observer, once
+from trials.time import EPOCH
 
 VIRTUAL_TIME = True
 TUESDAY = Policy(windows=(Window.parse("tue 01:00-02:00"),))

@@ -12,8 +12,8 @@ from shardlift.model import Policy, StepStatus, Strategy, SubStep, TaskStatus
 from shardlift.simulator.backend import SimBackend
 from shardlift.simulator.driver import SimDriver
 from shardlift.store.store import set_policy
-from shardlift.trials.time import VirtualLoop
 from tests.support.clusters.worlds import NEW, OLD, Lab, LabInterceptor
+from trials.time import VirtualLoop
 
 VIRTUAL_TIME = True
 SHORT = dict.fromkeys(("handover_timeout_s", "boot_timeout_s", "rejoin_timeout_s"), 90)

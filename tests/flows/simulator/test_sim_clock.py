@@ -13,8 +13,8 @@ from shardlift.model.requests import CreateCluster, NodeGroup, UpgradeRequest
 from shardlift.server.backends import open_backend
 from shardlift.service.opening import open_service
 from shardlift.simulator.clock import ClusterClock
-from shardlift.trials.time import run_virtual
 from shardlift.work.runner import Runner
+from trials.time import run_virtual
 
 _STALL_S = 60.0
 

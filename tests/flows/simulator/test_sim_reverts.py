@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from shardlift.trials.pool import run_trial
 from tests.support.clusters.trials import template
+from trials.pool import run_trial
 
 __all__ = ["template"]
 

@@ -8,12 +8,12 @@ from typing import Any
 
 from shardlift.model import Strategy, SubStep
 from shardlift.simulator.build import sim_image
-from shardlift.trials.scenario import Fault, IndexDraw, Mishap, NodeDraw
-from shardlift.trials.time import run_virtual
-from shardlift.trials.trial import Verdict
-from shardlift.trials.way_back.scenario import WayBackScenario, Wish, crashes
-from shardlift.trials.way_back.trial import WayBackTrial
 from tests.support.clusters.trials import template
+from trials.scenario import Fault, IndexDraw, Mishap, NodeDraw
+from trials.time import run_virtual
+from trials.trial import Verdict
+from trials.way_back.scenario import WayBackScenario, Wish, crashes
+from trials.way_back.trial import WayBackTrial
 
 __all__ = ["template"]
 

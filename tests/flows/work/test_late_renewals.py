@@ -21,8 +21,8 @@ from shardlift.simulator.driver import SimDriver
 from shardlift.store.database import Database
 from shardlift.store.leases import LateRenewalError, Lease, Leases
 from shardlift.system.pausing import limit_pause
-from shardlift.trials.time import VirtualLoop
 from tests.support.clusters.worlds import NEW, OLD, Lab, once
+from trials.time import VirtualLoop
 
 pytestmark = pytest.mark.databases
 

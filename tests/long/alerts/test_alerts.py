@@ -23,8 +23,8 @@ from shardlift.errors import EngineError
 from shardlift.execution.executor import Event
 from shardlift.model import Policy, Strategy, SubStep, TaskStatus, Window
 from shardlift.server.app import create_app
-from shardlift.trials.time import EPOCH
 from tests.support.clusters.worlds import NEW, Lab, once
+from trials.time import EPOCH
 
 VIRTUAL_TIME = True
 RULES = Path(__file__).parents[3] / "deploy/prometheus/alerts.yml"

@@ -9,12 +9,12 @@ from pathlib import Path
 
 import pytest
 
-from shardlift.trials.__main__ import main
-from shardlift.trials.pool import run_trial, trials
 from tests.support.clusters.mutations import MUTATIONS
 from tests.support.clusters.path_mutations import PATH_MUTATIONS
 from tests.support.clusters.trials import template
 from tests.support.clusters.way_back_mutations import WAY_BACK_MUTATIONS
+from trials.__main__ import main
+from trials.pool import run_trial, trials
 
 __all__ = ["template"]
 

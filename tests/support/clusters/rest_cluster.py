@@ -1,7 +1,7 @@
 """A cluster of any size as its REST API shows it: what `shardlift check URL` reads, over HTTP. It changes nothing.
 
 Its answers have more fields than Shardlift needs, as those of real nodes do, and `filter_path` works. So the bytes that
-`tools/bench_check_url.py` counts are those that a real cluster would send.
+`benchmarks/check_url.py` counts are those that a real cluster would send.
 """
 
 from __future__ import annotations

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 import structlog
 
-from shardlift.trials.pool import silence
-from shardlift.trials.trial import make_template
+from trials.pool import silence
+from trials.trial import make_template
 
 
 @pytest.fixture(scope="module")

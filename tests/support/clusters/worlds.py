@@ -40,11 +40,11 @@ from shardlift.store.database import Database
 from shardlift.store.sqlite import SqliteDatabase, connect
 from shardlift.store.synchronous import SynchronousConnection
 from shardlift.system.clock import Clock
-from shardlift.trials.time import VirtualClock, VirtualLoop
 from shardlift.work.runner import Runner
 from tests.support.clusters.fast_clock import FastClock
 from tests.support.databases.empty_database import copy_database
 from tests.support.databases.postgresql import InstantConnection, url_of
+from trials.time import VirtualClock, VirtualLoop
 
 
 class Crash(BaseException):

@@ -19,9 +19,9 @@ from shardlift.server.web.render import Shown
 from shardlift.store.keys import token_digest
 from shardlift.store.tables import session
 from shardlift.summary.data import State
-from shardlift.trials.time import run_virtual
 from tests.support.api.api_client import ApiClient, open_api
 from tests.support.api.page_client import Browser, entered, page_link, with_token
+from trials.time import run_virtual
 
 pytestmark = pytest.mark.databases
 

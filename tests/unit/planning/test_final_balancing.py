@@ -11,8 +11,8 @@ from shardlift.engine.protocol import Engine
 from shardlift.execution.cluster_settings import restore_cluster
 from shardlift.execution.undo_log import UndoLog
 from shardlift.model import ClusterSettings, FinalBalancing, HealthSeen, Recovery
-from shardlift.trials.time import VirtualClock
 from tests.support.clusters.observations import seen
+from trials.time import VirtualClock
 
 VIRTUAL_TIME = True
 

@@ -16,10 +16,12 @@ from typing import Any, cast
 import pytest
 
 import shardlift
+import trials
 from shardlift.planning.allocation.filters import Named, matches
 from tests.support.regex_steps import Matcher
 
 SOURCE = Path(shardlift.__file__).parent
+TRIALS = Path(trials.__file__).parent
 METHODS = {"match", "fullmatch", "search", "sub", "subn", "split", "findall", "finditer"}
 # Files with a pattern that is slow or made of variables, and why no request and no user of a cluster can exploit it.
 EXEMPT = {
@@ -46,7 +48,8 @@ def patterns(file: Path) -> Iterator[tuple[int, re.Pattern[Any] | None, str]]:
 
 
 def _pattern(file: Path, call: ast.Call) -> re.Pattern[Any] | None:
-    module = importlib.import_module(".".join(file.relative_to(SOURCE.parent).with_suffix("").parts))
+    package = SOURCE if file.is_relative_to(SOURCE) else TRIALS
+    module = importlib.import_module(".".join(file.relative_to(package.parent).with_suffix("").parts))
     given = [*call.args[1:], *(one.value for one in call.keywords)]
     flags = [text for one in given if re.fullmatch(r"re\.[A-Z]+( \| re\.[A-Z]+)*", text := ast.unparse(one))]
     try:
@@ -60,7 +63,7 @@ def costly(file: Path) -> list[str]:
     found = []
     for line, pattern, method in patterns(file):
         text = "texts that this test cannot know" if pattern is None else Matcher(pattern, method).costly_text()
-        found += [f"{file.relative_to(SOURCE)}:{line}: {method} is slow on {text}"] if text else []
+        found += [f"{file}:{line}: {method} is slow on {text}"] if text else []
     return found
 
 
@@ -69,9 +72,11 @@ def test_each_pattern_needs_steps_in_proportion_to_its_text() -> None:
 
     A pattern that the code makes of variables needs a line in EXEMPT.
     """
-    files = [one for one in sorted(SOURCE.rglob("*.py")) if re.search(r"\bre\.", one.read_text("utf-8"))]
+    sources = sorted((*SOURCE.rglob("*.py"), *TRIALS.rglob("*.py")))
+    files = [one for one in sources if re.search(r"\bre\.", one.read_text("utf-8"))]
     assert SOURCE / "model" / "values" / "times.py" in files
-    found = [line for file in files if str(file.relative_to(SOURCE)) not in EXEMPT for line in costly(file)]
+    exempt = {SOURCE / name for name in EXEMPT}
+    found = [line for file in files if file not in exempt for line in costly(file)]
     assert not found, "\n".join(found)
     assert [name for name in EXEMPT if not costly(SOURCE / name)] == [], "these need no exemption"
 

@@ -129,13 +129,13 @@ def test_the_changelog_is_a_page():
 def test_the_source_names_pages_that_exist():
     """Messages name them as `shardlift docs PAGE`, because most users have no checkout."""
     known, found = pages(), set()
-    for path in (ROOT / "src").rglob("*.*"):
+    for path in (*(ROOT / "src").rglob("*.*"), *(ROOT / "trials").rglob("*.*")):
         if path.suffix in {".py", ".html", ".sh", ".toml"}:
             found |= {words.split("`")[0] for words in path.read_text("utf-8").split("`shardlift docs ")[1:]}
     assert len(found) > 5
     for page in found - {"PAGE"} | set(tomllib.loads((ROOT / "docs" / "aliases.toml").read_text("utf-8"))):
         find(known, page)
-    for path in (ROOT / "src").rglob("*.py"):
+    for path in (*(ROOT / "src").rglob("*.py"), *(ROOT / "trials").rglob("*.py")):
         for name in re.findall(r"\bdocs/([a-z_/-]+\.md)", path.read_text("utf-8")):
             assert (ROOT / "docs" / name).exists(), (path, name)
 

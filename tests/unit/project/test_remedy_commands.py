@@ -10,7 +10,7 @@ from pathlib import Path
 SOURCE = Path(__file__).parents[3] / "src" / "shardlift"
 # These errors occur in the CLI or while a process starts, so only a terminal shows them.
 LOCAL = re.compile(
-    r"(background|cli|config|demo|system|trials)/|server/worker|service/(home/(backups|profile)|opening)"
+    r"(background|cli|config|demo|system)/|server/worker|service/(home/(backups|profile)|opening)"
     r"|store/(encryption|migrations|postgresql)"
 )
 COMMAND = re.compile(r"`(\{command\(|shardlift (?!docs ))")  # `shardlift docs` is a reference to the manual

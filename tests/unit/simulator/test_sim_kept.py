@@ -15,8 +15,8 @@ from shardlift.simulator.build import build_world, sim_image
 from shardlift.simulator.driver import SimDriver
 from shardlift.simulator.engine import SimEngine
 from shardlift.simulator.parts import IndexSpec
-from shardlift.trials.time import VirtualClock
 from tests.support.clusters.worlds import OLD, make_cluster
+from trials.time import VirtualClock
 
 VIRTUAL_TIME = True
 NEW = sim_image("3.4.0")

@@ -8,8 +8,8 @@ from shardlift.model import Health, Version
 from shardlift.simulator.build import build_world
 from shardlift.simulator.engine import SimEngine
 from shardlift.simulator.parts import MIB, IndexSpec
-from shardlift.trials.time import VirtualClock
 from tests.support.clusters.worlds import make_cluster
+from trials.time import VirtualClock
 
 VIRTUAL_TIME = True
 _ALLOCATION = "cluster.routing.allocation"

@@ -15,8 +15,8 @@ from shardlift.simulator.deciders import immovable, may_remain, takes_none, verd
 from shardlift.simulator.engine import SimEngine
 from shardlift.simulator.parts import MIB, Copy, IndexSpec
 from shardlift.simulator.world import World
-from shardlift.trials.time import VirtualClock, run_virtual
 from tests.support.clusters.worlds import make_cluster
+from trials.time import VirtualClock, run_virtual
 
 _ALLOCATION = "cluster.routing.allocation"
 _SPECS = (

@@ -8,8 +8,8 @@ from shardlift.simulator.build import build_world
 from shardlift.simulator.membership import clear_exclusions, exclude_from_voting
 from shardlift.simulator.parts import SimNode
 from shardlift.simulator.world import World
-from shardlift.trials.time import VirtualClock
 from tests.support.clusters.worlds import make_cluster
+from trials.time import VirtualClock
 
 VIRTUAL_TIME = True
 

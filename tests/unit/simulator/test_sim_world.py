@@ -17,9 +17,9 @@ from shardlift.simulator.interceptors import NoInterceptor
 from shardlift.simulator.membership import clear_exclusions, exclude_from_voting
 from shardlift.simulator.parts import MIB, IndexSpec, SimNode
 from shardlift.simulator.world import World
-from shardlift.trials.invariants import Invariants
-from shardlift.trials.time import VirtualClock
 from tests.support.clusters.worlds import make_cluster
+from trials.invariants import Invariants
+from trials.time import VirtualClock
 
 VIRTUAL_TIME = True
 EXCLUDE = "cluster.routing.allocation.exclude._name"

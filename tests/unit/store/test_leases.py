@@ -11,8 +11,8 @@ import pytest
 from shardlift.errors import FencedError
 from shardlift.store.journal import Journal
 from shardlift.store.leases import Lease, Leases
-from shardlift.trials.time import VirtualClock
 from tests.support.clusters.worlds import Lab
+from trials.time import VirtualClock
 
 pytestmark = pytest.mark.databases
 

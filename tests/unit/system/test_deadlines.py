@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from shardlift.system.deadlines import Deadline, active_timeout
-from shardlift.trials.time import VirtualLoop
+from trials.time import VirtualLoop
 
 VIRTUAL_TIME = True
 

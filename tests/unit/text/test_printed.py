@@ -10,6 +10,7 @@ from urllib.parse import unquote
 import pytest
 
 import shardlift
+import trials
 from shardlift.text.printed import named, request
 
 _METHOD = r"(?:GET|HEAD|POST|PUT|PATCH|DELETE)"
@@ -48,7 +49,7 @@ def test_quotes_show_where_an_unusual_name_ends() -> None:
 
 def test_no_module_builds_requests_and_commands_by_itself() -> None:
     """`request` and `command` encode and quote names. An f-string does not."""
-    files = sorted(Path(shardlift.__file__).parent.rglob("*.py"))
+    files = sorted(file for package in (shardlift, trials) for file in Path(package.__file__).parent.rglob("*.py"))
     assert [
         f"{file.name}:{node.lineno}: {text}".replace("\0", "{}")
         for file in files

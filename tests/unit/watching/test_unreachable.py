@@ -12,10 +12,10 @@ from shardlift.config.settings import Settings
 from shardlift.errors import DriverError
 from shardlift.model import SSH
 from shardlift.server.backends import open_backend
-from shardlift.trials.time import VirtualClock
 from shardlift.work.unreachable import UnreachableClusters
 from tests.support.clusters.observations import CLUSTER, NEW
 from tests.support.clusters.samples import make_task
+from trials.time import VirtualClock
 
 VIRTUAL_TIME = True
 

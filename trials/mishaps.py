@@ -14,10 +14,10 @@ from shardlift.execution.executor import Event
 from shardlift.model import Image
 from shardlift.service.service import Service
 from shardlift.store.database import StoreError
-from shardlift.trials.outage import Outage
-from shardlift.trials.process import KilledError, Process
-from shardlift.trials.scenario import OUTAGE, Fault, Mishap, Scenario
-from shardlift.trials.trial import Trial
+from trials.outage import Outage
+from trials.process import KilledError, Process
+from trials.scenario import OUTAGE, Fault, Mishap, Scenario
+from trials.trial import Trial
 
 T = TypeVar("T")
 

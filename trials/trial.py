@@ -26,13 +26,13 @@ from shardlift.store.sqlite import connect
 from shardlift.store.sqlite_schema import migrate
 from shardlift.store.synchronous import OpenGate, SynchronousConnection
 from shardlift.store.tables import cluster
-from shardlift.trials.cluster import IMAGES, OLD, PROJECT, TARGET, model_cluster, simulated
-from shardlift.trials.faults import cause_all
-from shardlift.trials.interceptors import TrialInterceptor
-from shardlift.trials.invariants import Invariants
-from shardlift.trials.process import Process, task_factory
-from shardlift.trials.scenario import Scenario
-from shardlift.trials.time import VirtualClock
+from trials.cluster import IMAGES, OLD, PROJECT, TARGET, model_cluster, simulated
+from trials.faults import cause_all
+from trials.interceptors import TrialInterceptor
+from trials.invariants import Invariants
+from trials.process import Process, task_factory
+from trials.scenario import Scenario
+from trials.time import VirtualClock
 
 _LONGEST_S = 2 * 3600.0
 _LOOK_S = 10.0

@@ -11,11 +11,11 @@ from shardlift.model.requests import UpgradeRequest
 from shardlift.simulator.parts import SimIndex
 from shardlift.simulator.reindexing import count
 from shardlift.store.codec import plan_from, policy_from
-from shardlift.trials.invariants import Invariants
-from shardlift.trials.paths.hosts import DOWNLOAD, REHEARSE, Staging
-from shardlift.trials.paths.scenario import Asking, PathScenario
-from shardlift.trials.process import Process
-from shardlift.trials.time import VirtualClock
+from trials.invariants import Invariants
+from trials.paths.hosts import DOWNLOAD, REHEARSE, Staging
+from trials.paths.scenario import Asking, PathScenario
+from trials.process import Process
+from trials.time import VirtualClock
 
 # Shardlift draws these ids, not the seed.
 _ID = re.compile(r"(?<=before-)[0-9a-f]{8}|[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")

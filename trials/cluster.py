@@ -13,7 +13,7 @@ from shardlift.simulator.build import build_world, sim_image
 from shardlift.simulator.parts import IndexSpec
 from shardlift.simulator.world import World
 from shardlift.system.clock import Clock
-from shardlift.trials.scenario import IndexDraw, Scenario
+from trials.scenario import IndexDraw, Scenario
 
 PROJECT = "trial"
 

@@ -1,6 +1,6 @@
 """Upgrade one real node in a Compose project with `docker compose up -d` and with Shardlift, and compare the downtime.
 
-Both images are present. The client and its measure are those of `bench_downtime.py`. Needs root.
+Both images are present. The client and its measure are those of `downtime.py`. Needs root.
 """
 
 from __future__ import annotations
@@ -16,7 +16,8 @@ from pathlib import Path
 from statistics import median
 
 import httpx
-from bench_downtime import fill, serves
+
+from benchmarks.downtime import fill, serves
 from tests.compose.docker_engine import DockerEngine, running_engine
 from tests.compose.examples import NEW, OLD, start_opensearch
 from tests.compose.images import HELPER

@@ -18,14 +18,13 @@ import tempfile
 import time
 from pathlib import Path
 
+from shardlift.engine.roles import role_of
+from shardlift.model import EngineKind
 from tests.engine.secured import LOGIN
 from tests.hosts import shop
 from tests.hosts.books import Books
 from tests.hosts.rack import temporary_rack
 from tests.hosts.small import TARGETS, open_small_books
-
-from shardlift.engine.roles import role_of
-from shardlift.model import EngineKind
 
 _INDICES = 10
 _FIELDS = ("title", "tag")

@@ -14,18 +14,18 @@ import time
 from dataclasses import replace
 from typing import Any
 
-from bench_moves import even_scenario
 from rich.console import Console
 from rich.table import Table
 
+from benchmarks.moves import even_scenario
 from shardlift.model import AWARE_OF, ClusterSettings, Observation
 from shardlift.planning.plan.dry_run import forecast
 from shardlift.planning.plan.planner import draft_plan, plan_upgrade
 from shardlift.planning.rules.rule_input import RuleInput
 from shardlift.simulator.engine import SimEngine
 from shardlift.simulator.parts import MIB
-from shardlift.trials.cluster import TARGET, model_cluster, simulated
-from shardlift.trials.time import VirtualClock, run_virtual
+from trials.cluster import TARGET, model_cluster, simulated
+from trials.time import VirtualClock, run_virtual
 
 _COPIES_PER_NODE = 100
 _COPY_BYTES = 500 * MIB
@@ -81,7 +81,8 @@ def main() -> None:
     rows = []
     for one in ("unaware", "aware"):
         for nodes in given.sizes:
-            command = [sys.executable, __file__, "--sizes", str(nodes), "--runs", str(given.runs), "--one", one]
+            options = ["--sizes", str(nodes), "--runs", str(given.runs), "--one", one]
+            command = [sys.executable, "-m", "benchmarks.check", *options]
             rows.append(json.loads(subprocess.run(command, check=True, stdout=subprocess.PIPE).stdout))
     table = Table(*rows[0])
     for row in rows:

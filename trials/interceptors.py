@@ -5,9 +5,9 @@ from __future__ import annotations
 import random
 
 from shardlift.errors import DriverError, EngineError
-from shardlift.trials.invariants import Invariants
-from shardlift.trials.process import KilledError, Process
-from shardlift.trials.scenario import Rest
+from trials.invariants import Invariants
+from trials.process import KilledError, Process
+from trials.scenario import Rest
 
 _TIMEOUT_S = 10.0
 _BUSY = 429

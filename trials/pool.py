@@ -14,14 +14,14 @@ from pathlib import Path
 
 import structlog
 
-from shardlift.trials.paths.scenario import FIRST_SEED, draw_path
-from shardlift.trials.paths.trial import PathTrial
-from shardlift.trials.reverts import FIRST_REVERT_SEED, RevertTrial
-from shardlift.trials.scenario import draw
-from shardlift.trials.time import DeadlockError, run_virtual
-from shardlift.trials.trial import Trial, Verdict, make_template
-from shardlift.trials.way_back.scenario import draw_way_back, turns_round
-from shardlift.trials.way_back.trial import WayBackTrial
+from trials.paths.scenario import FIRST_SEED, draw_path
+from trials.paths.trial import PathTrial
+from trials.reverts import FIRST_REVERT_SEED, RevertTrial
+from trials.scenario import draw
+from trials.time import DeadlockError, run_virtual
+from trials.trial import Trial, Verdict, make_template
+from trials.way_back.scenario import draw_way_back, turns_round
+from trials.way_back.trial import WayBackTrial
 
 _AT_ONCE = 4
 _GARBAGE = 50_000

@@ -8,7 +8,7 @@ from enum import StrEnum
 
 from shardlift.model import EngineKind, Image, Strategy
 from shardlift.simulator.build import sim_image
-from shardlift.trials.scenario import OUTAGE, OUTAGE_S, Fault, IndexDraw, Mishap, NodeDraw, Rest, Scenario, chance
+from trials.scenario import OUTAGE, OUTAGE_S, Fault, IndexDraw, Mishap, NodeDraw, Rest, Scenario, chance
 
 FIRST_SEED = 1_000_000
 

@@ -15,6 +15,7 @@ from pathlib import Path
 
 from rich.console import Console
 from rich.table import Table
+
 from tests.support.clusters.rest_cluster import Member, RestCluster, serving
 
 _COMMAND = Path(sys.executable).with_name("shardlift")

@@ -10,7 +10,7 @@ from shardlift.model import HostReport, Image, Installed, Node, Rehearsal
 from shardlift.simulator.driver import SimDriver
 from shardlift.simulator.interceptors import Interceptor
 from shardlift.simulator.world import World
-from shardlift.trials.paths.scenario import Preparation
+from trials.paths.scenario import Preparation
 
 DOWNLOAD, REHEARSE = "host.download", "host.rehearse"
 

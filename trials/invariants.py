@@ -15,8 +15,8 @@ from typing import Any
 from shardlift.model import AWARE_OF, Plan, StepStatus, Task, TaskStatus
 from shardlift.simulator.parts import Copy
 from shardlift.simulator.world import World
-from shardlift.trials.process import Process
-from shardlift.trials.time import VirtualClock
+from trials.process import Process
+from trials.time import VirtualClock
 
 # For so long after a fault, the cluster may still report the state before it.
 _UNKNOWABLE_S = 12.0

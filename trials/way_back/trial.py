@@ -14,13 +14,13 @@ from shardlift.service.service import Service
 from shardlift.simulator import snapshots
 from shardlift.store.encryption import Encryption
 from shardlift.store.hooks import HookStore
-from shardlift.trials.cluster import OLD
-from shardlift.trials.faults import PIN, cause
-from shardlift.trials.interceptors import TrialInterceptor
-from shardlift.trials.mishaps import MishapTrial
-from shardlift.trials.scenario import Fault
-from shardlift.trials.way_back.invariants import WayBackInvariants
-from shardlift.trials.way_back.scenario import WayBackScenario, Wish
+from trials.cluster import OLD
+from trials.faults import PIN, cause
+from trials.interceptors import TrialInterceptor
+from trials.mishaps import MishapTrial
+from trials.scenario import Fault
+from trials.way_back.invariants import WayBackInvariants
+from trials.way_back.scenario import WayBackScenario, Wish
 
 _LONGEST_S = 3600.0
 _LOOK_S = 8.0

@@ -10,11 +10,11 @@ from typing import Protocol
 from shardlift.errors import ShardliftError
 from shardlift.simulator.parts import IndexSpec
 from shardlift.simulator.world import World
-from shardlift.trials.interceptors import TrialInterceptor
-from shardlift.trials.invariants import Invariants
-from shardlift.trials.process import Process
-from shardlift.trials.scenario import Fault
-from shardlift.trials.time import VirtualClock
+from trials.interceptors import TrialInterceptor
+from trials.invariants import Invariants
+from trials.process import Process
+from trials.scenario import Fault
+from trials.time import VirtualClock
 
 _EXCLUDE_ID = "cluster.routing.allocation.exclude._id"
 PIN = "index.routing.allocation.require._name"

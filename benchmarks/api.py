@@ -27,11 +27,11 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 import psutil
-from bench_moves import even_scenario
 from rich.console import Console
 from rich.table import Table
 from sqlalchemy import update
 
+from benchmarks.moves import even_scenario
 from shardlift.config.settings import Settings
 from shardlift.demo.server import serving
 from shardlift.emulator.homes import temporary_home
@@ -41,7 +41,7 @@ from shardlift.server.auth.signing import sign
 from shardlift.server.backends import open_home_service
 from shardlift.store.store import insert_task
 from shardlift.store.tables import step
-from shardlift.trials.cluster import TARGET, model_cluster
+from trials.cluster import TARGET, model_cluster
 
 ROOT = Path(__file__).resolve().parent.parent
 _CONNECTIONS = 16

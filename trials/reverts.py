@@ -8,10 +8,10 @@ from pathlib import Path
 from shardlift.model import Strategy
 from shardlift.service.service import Service
 from shardlift.simulator.reverting import RevertingDriver
-from shardlift.trials.cluster import OLD, TARGET
-from shardlift.trials.interceptors import TrialInterceptor
-from shardlift.trials.scenario import Rest, draw
-from shardlift.trials.trial import Trial
+from trials.cluster import OLD, TARGET
+from trials.interceptors import TrialInterceptor
+from trials.scenario import Rest, draw
+from trials.trial import Trial
 
 FIRST_REVERT_SEED = 3_000_000
 

@@ -18,7 +18,8 @@ from pathlib import Path
 from statistics import median
 
 import httpx
-from bench_hosts import TARGET, by_shardlift, profile
+
+from benchmarks.hosts import TARGET, by_shardlift, profile
 from tests.engine.secured import ADMIN
 from tests.hosts.books import Books
 from tests.hosts.rack import temporary_rack

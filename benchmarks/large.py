@@ -23,13 +23,13 @@ from typing import Any
 
 import httpx
 import psutil
-from earlier_release import python_of
-from tests.support.clusters.rest_cluster import Member, RestCluster, serving
 
 from shardlift.cli.connection.client import Client
 from shardlift.cli.connection.home_server import own_server
 from shardlift.watching.monitor import OLD_S
+from tests.support.clusters.rest_cluster import Member, RestCluster, serving
 
+_INSTALLER = Path(__file__).parents[1] / "tools" / "earlier_release.py"
 _POLL_S = 1.0
 _PLAIN_LIST = "c115d9ec"  # its `cluster list` only reads the database
 
@@ -175,8 +175,9 @@ def measured(home: Path, python: str, clusters: int) -> Iterator[Callable[..., f
 def status(folder: Path, clusters: int, rounds: int) -> None:
     """Compare in turns. `status` has to ask the clusters whose reading is old, so measure both cases."""
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # or the earlier release would compile its source each time
+    release = subprocess.check_output([sys.executable, _INSTALLER, _PLAIN_LIST], text=True).strip()
     with (
-        measured(folder / f"old-{clusters}", python_of(_PLAIN_LIST), clusters) as old,
+        measured(folder / f"old-{clusters}", f"{release}/.venv/bin/python", clusters) as old,
         measured(folder / f"new-{clusters}", sys.executable, clusters) as new,
     ):
         old("cluster", "list"), new("status"), new("status", "shop-0")  # the first calls import and compile

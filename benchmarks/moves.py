@@ -15,10 +15,10 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import dataclass
 
 import structlog
-from plain_upgrade import PlainUpgrade
 from rich.console import Console
 from rich.table import Table
 
+from benchmarks.plain_upgrade import PlainUpgrade
 from shardlift.config.settings import Settings
 from shardlift.demo.client import Call, ClusterClient
 from shardlift.demo.load import must
@@ -35,11 +35,11 @@ from shardlift.simulator.parts import MIB
 from shardlift.store.sqlite_schema import migrate
 from shardlift.system.clock import Clock
 from shardlift.text.logs import configure_logs
-from shardlift.trials.cluster import IMAGES, PROJECT, TARGET, model_cluster, simulated
-from shardlift.trials.process import Process
-from shardlift.trials.scenario import IndexDraw, NodeDraw, Scenario
-from shardlift.trials.time import VirtualClock, run_virtual
 from shardlift.work.runner import Runner
+from trials.cluster import IMAGES, PROJECT, TARGET, model_cluster, simulated
+from trials.process import Process
+from trials.scenario import IndexDraw, NodeDraw, Scenario
+from trials.time import VirtualClock, run_virtual
 
 PLAIN, BARE = "plain drain", "bare in place"
 # How often the scripts ask: the documented one once a second, and the bare one as fast as the engine allows.

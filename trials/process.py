@@ -15,8 +15,8 @@ from shardlift.execution.backend import Backend
 from shardlift.service.service import Service
 from shardlift.store.sqlite import connect
 from shardlift.store.synchronous import SynchronousConnection
-from shardlift.trials.time import VirtualClock
 from shardlift.work.runner import Runner
+from trials.time import VirtualClock
 
 T = TypeVar("T")
 

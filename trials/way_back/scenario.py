@@ -8,9 +8,9 @@ from enum import StrEnum
 
 from shardlift.model import ALLOCATION_ENABLE, REBALANCE, Image, Strategy, SubStep
 from shardlift.simulator.build import sim_image
-from shardlift.trials.cluster import TARGET
-from shardlift.trials.paths.scenario import FIRST_SEED as FIRST_PATH_SEED
-from shardlift.trials.scenario import OUTAGE, OUTAGE_S, Fault, IndexDraw, Mishap, NodeDraw, Rest, Scenario
+from trials.cluster import TARGET
+from trials.paths.scenario import FIRST_SEED as FIRST_PATH_SEED
+from trials.scenario import OUTAGE, OUTAGE_S, Fault, IndexDraw, Mishap, NodeDraw, Rest, Scenario
 
 FIRST_SEED = 2_000_000
 

@@ -26,14 +26,14 @@ from shardlift.model.requests import UpgradeKind, UpgradeRequest
 from shardlift.planning.paths.versions import oldest_index
 from shardlift.service.operations import OperationStatus
 from shardlift.service.service import Service
-from shardlift.trials.faults import cause
-from shardlift.trials.interceptors import TrialInterceptor
-from shardlift.trials.mishaps import MishapTrial
-from shardlift.trials.paths.hosts import SlowHosts, Staging
-from shardlift.trials.paths.invariants import PathInvariants
-from shardlift.trials.paths.scenario import Asking, PathScenario, Rebuilding
-from shardlift.trials.scenario import Fault
 from shardlift.work.admission import Patience
+from trials.faults import cause
+from trials.interceptors import TrialInterceptor
+from trials.mishaps import MishapTrial
+from trials.paths.hosts import SlowHosts, Staging
+from trials.paths.invariants import PathInvariants
+from trials.paths.scenario import Asking, PathScenario, Rebuilding
+from trials.scenario import Fault
 
 _LONGEST_S = 1800.0
 _LOOK_S = 8.0

@@ -11,11 +11,11 @@ from shardlift.model import Cluster, Kept, Plan, Task, TaskKind, TaskStatus
 from shardlift.simulator.parts import Group, SimNode
 from shardlift.simulator.world import World
 from shardlift.store.codec import from_json, plan_from
-from shardlift.trials.cluster import OLD
-from shardlift.trials.invariants import Invariants
-from shardlift.trials.process import Process
-from shardlift.trials.time import VirtualClock
-from shardlift.trials.way_back.scenario import WayBackScenario, Wish
+from trials.cluster import OLD
+from trials.invariants import Invariants
+from trials.process import Process
+from trials.time import VirtualClock
+from trials.way_back.scenario import WayBackScenario, Wish
 
 _ID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")  # Shardlift draws these, not the seed
 _NEWEST = "SELECT {} FROM task ORDER BY sequence DESC LIMIT 1"

@@ -15,13 +15,13 @@ import time
 from pathlib import Path
 
 import psycopg
-from tests.support.databases.fleet import NEW, OLD, Relay, Worker
-from tests.support.databases.postgresql import Server, running
 
 from shardlift.config.settings import Settings
 from shardlift.model import InstanceType, Simulation, Strategy
 from shardlift.model.requests import CreateCluster, NodeGroup, UpgradeRequest
 from shardlift.server.backends import open_home_service
+from tests.support.databases.fleet import NEW, OLD, Relay, Worker
+from tests.support.databases.postgresql import Server, running
 
 # Sub-steps also count upgrades that have not ended yet, in part.
 _STATE = """

@@ -1,4 +1,4 @@
-"""`python -m shardlift.trials` runs many seeds on all cores, or one with its transcript. `make sim` calls it."""
+"""`python -m trials` runs many seeds on all cores, or one with its transcript. `make sim` calls it."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import TextIO
 
-from shardlift.trials.pool import run_trial, silence, trials
-from shardlift.trials.trial import Verdict, make_template
+from trials.pool import run_trial, silence, trials
+from trials.trial import Verdict, make_template
 
 _SHOWN_MAX = 10
 _RANDOM_ID = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}")
