@@ -20,11 +20,11 @@ from pathlib import Path
 
 from shardlift.engine.roles import role_of
 from shardlift.model import EngineKind
-from tests.engine.secured import LOGIN
-from tests.hosts import shop
-from tests.hosts.books import Books
-from tests.hosts.rack import temporary_rack
-from tests.hosts.small import TARGETS, open_small_books
+from tests.support.engine.secured import LOGIN
+from tests.support.real_hosts import shop
+from tests.support.real_hosts.books import Books
+from tests.support.real_hosts.rack import temporary_rack
+from tests.support.real_hosts.small import TARGETS, open_small_books
 
 _INDICES = 10
 _FIELDS = ("title", "tag")

@@ -18,11 +18,11 @@ from statistics import median
 import httpx
 
 from benchmarks.downtime import fill, serves
-from tests.compose.docker_engine import DockerEngine, running_engine
-from tests.compose.examples import NEW, OLD, start_opensearch
-from tests.compose.images import HELPER
-from tests.compose.projects import NAME, temporary_project, unverified
-from tests.engine.secured import ADMIN
+from tests.support.compose.docker_engine import DockerEngine, running_engine
+from tests.support.compose.examples import NEW, OLD, start_opensearch
+from tests.support.compose.images import HELPER
+from tests.support.compose.projects import NAME, temporary_project, unverified
+from tests.support.engine.secured import ADMIN
 
 _PAUSE_S, _LIMIT_S = 0.1, 900
 _SHARDLIFT = (sys.executable, "-m", "shardlift")

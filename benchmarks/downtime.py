@@ -20,10 +20,10 @@ from statistics import median
 import httpx
 
 from benchmarks.hosts import TARGET, by_shardlift, profile
-from tests.engine.secured import ADMIN
-from tests.hosts.books import Books
-from tests.hosts.rack import temporary_rack
-from tests.hosts.small import open_small_books
+from tests.support.engine.secured import ADMIN
+from tests.support.real_hosts.books import Books
+from tests.support.real_hosts.rack import temporary_rack
+from tests.support.real_hosts.small import open_small_books
 
 _PAUSE_S = 0.1
 _LIMIT_S = 900

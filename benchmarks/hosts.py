@@ -35,10 +35,10 @@ from shardlift.demo.client import ClusterClient
 from shardlift.demo.probe import Probe
 from shardlift.demo.verify import verify_probe
 from shardlift.model import SubStep
-from tests.engine.secured import ADMIN, LOGIN
-from tests.hosts.books import HOSTS, Books, open_books
-from tests.hosts.rack import Rack, address, own_rack, temporary_rack
-from tests.hosts.small import open_small_books
+from tests.support.engine.secured import ADMIN, LOGIN
+from tests.support.real_hosts.books import HOSTS, Books, open_books
+from tests.support.real_hosts.rack import Rack, address, own_rack, temporary_rack
+from tests.support.real_hosts.small import open_small_books
 
 TARGET = "3.4.0"
 _BIN = Path(sys.executable).parent

@@ -26,7 +26,7 @@ from shardlift.hosts.local import jvm
 from shardlift.images.catalogue import Catalogue
 from shardlift.images.store import ImageStore
 from shardlift.model import EngineKind, Image, Version
-from tests.engine.cluster import real_cluster, shared_images
+from tests.support.engine.cluster import real_cluster, shared_images
 
 ROOT = Path(__file__).parents[1]
 _CACHE = ROOT / ".cache" / "settings"

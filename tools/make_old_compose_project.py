@@ -18,11 +18,11 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests.compose.docker_engine import running_engine
-from tests.compose.earlier_release import RECORDINGS, upgrade_with_earlier_release
-from tests.compose.examples import DASHBOARDS_SERVICE, start_fake_node
-from tests.compose.images import HELPER
-from tests.compose.projects import NAME, OWNER, Project
+from tests.support.compose.docker_engine import running_engine
+from tests.support.compose.earlier_release import RECORDINGS, upgrade_with_earlier_release
+from tests.support.compose.examples import DASHBOARDS_SERVICE, start_fake_node
+from tests.support.compose.images import HELPER
+from tests.support.compose.projects import NAME, OWNER, Project
 
 # The recording contains absolute paths. In a private mount namespace, they are the same on every machine.
 _ROOT = Path("/srv")

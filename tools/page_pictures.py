@@ -15,9 +15,9 @@ from shardlift.demo.run import QUICK_BOOT
 from shardlift.demo.server import serving
 from shardlift.demo.stage import DemoOptions, staged, under_load
 from shardlift.text.logs import configure_logs, only_warnings
-from tests.real.gallery import Gallery, until
-from tests.real.site import Site, press
 from tests.support import needs
+from tests.support.browser.gallery import Gallery, until
+from tests.support.browser.site import Site, press
 
 _PATIENCE_MS = 900_000
 _SIMULATED = ("hundred", "running", "failed", "silent", "window", "old_indices", "done", "well", "paused")

@@ -1,6 +1,6 @@
 """Record what real nodes answer to Shardlift's requests, into tests/data/answers. `make test` replays it.
 
-Run it as root after a request in `engine/` or a scene in `tests/answers/` has changed. Each release takes some minutes:
+Run it as root after a request in `engine/` or a scene in `tests/support/answers/` has changed. Each release takes some minutes:
 
     PYTHONPATH=. .venv/bin/python tools/record_answers.py [opensearch:2.19.4 ...] [SCENE ...]
 """
@@ -11,9 +11,9 @@ import asyncio
 import os
 import sys
 
-from tests.answers.nodes import PLAIN, SECURED, running
-from tests.answers.recording import save
-from tests.answers.scenes import SCENES, play_all
+from tests.support.answers.nodes import PLAIN, SECURED, running
+from tests.support.answers.recording import save
+from tests.support.answers.scenes import SCENES, play_all
 
 
 async def record(reference: str, names: list[str]) -> None:

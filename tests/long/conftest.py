@@ -2,6 +2,6 @@
 
 from __future__ import annotations
 
-from tests.engine.fixtures import quick_boots
+from tests.support.engine.fixtures import quick_boots
 
 __all__ = ["quick_boots"]

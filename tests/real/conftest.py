@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.engine.fixtures import quick_boots
-from tests.real.site import browser, context, site
+from tests.support.browser.site import browser, context, site
+from tests.support.engine.fixtures import quick_boots
 
 __all__ = ["browser", "context", "quick_boots", "site"]
 

@@ -13,9 +13,9 @@ import pytest
 
 from shardlift.config.home import prepare_home
 from shardlift.errors import DriverError, ShardliftError
-from tests.remedies.reading import commands
-from tests.support.hosts.attacks import SECRET, TRAPS, Outside, locked, outside, plant, release
-from tests.support.hosts.driver_fakes import FakeHost, open_home
+from tests.support.fake_hosts.attacks import SECRET, TRAPS, Outside, locked, outside, plant, release
+from tests.support.fake_hosts.driver_fakes import FakeHost, open_home
+from tests.support.remedies.reading import commands
 
 pytestmark = pytest.mark.needs("root")
 

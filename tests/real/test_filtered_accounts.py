@@ -12,10 +12,10 @@ from typing import Any
 import httpx
 import pytest
 
-from tests.engine.cluster import real_cluster, real_home
-from tests.engine.reindex_module import add_reindex
-from tests.engine.secured import ADMIN, SecuredCluster, SecuredNode, secured_cluster
-from tests.support.hosts.certificates import trusting
+from tests.support.engine.cluster import real_cluster, real_home
+from tests.support.engine.reindex_module import add_reindex
+from tests.support.engine.secured import ADMIN, SecuredCluster, SecuredNode, secured_cluster
+from tests.support.fake_hosts.certificates import trusting
 from tests.support.quick_start import Shardlift, command
 
 CREATED_ON, RUNNING, TARGET = "opensearch:1.3.20", "opensearch:2.19.4", "opensearch:3.4.0"

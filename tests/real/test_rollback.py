@@ -7,8 +7,8 @@ import json
 import httpx
 import pytest
 
-from tests.engine.cluster import linked_images, real_home
-from tests.engine.shelves import Shelves
+from tests.support.engine.cluster import linked_images, real_home
+from tests.support.engine.shelves import Shelves
 from tests.support.quick_start import command
 
 OLD, NEW = "opensearch:2.19.4", "opensearch:3.4.0"

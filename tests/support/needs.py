@@ -133,7 +133,7 @@ def java(reference: str) -> Jvm:
     from shardlift.errors import DriverError  # noqa: PLC0415  (most runs need none of this)
     from shardlift.hosts.local.jvm import choose, find  # noqa: PLC0415
     from shardlift.images.catalogue import Catalogue  # noqa: PLC0415
-    from tests.engine.cluster import shared_images  # noqa: PLC0415
+    from tests.support.engine.cluster import shared_images  # noqa: PLC0415
 
     image = Catalogue(shared_images()).find(reference)
     try:

@@ -21,7 +21,7 @@ FORKS = multiprocessing.get_context("forkserver")
 # Everything that a server needs, and the commands that the tests run most.
 FORKS.set_forkserver_preload(
     [
-        "tests.engine.crashing_serve",
+        "tests.support.engine.crashing_serve",
         "aiosqlite",
         "alembic.command",
         "shardlift.cli.connection.in_process",

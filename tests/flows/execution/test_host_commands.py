@@ -15,7 +15,7 @@ from shardlift.planning.advice.by_hand import instruction, upgrade_commands
 from shardlift.text.printed import command, printable
 from tests.support.clusters.observations import member
 from tests.support.clusters.samples import make_image
-from tests.support.hosts.fake_host import NEW_OPTIONS, OLD_OPTIONS, FakeHost
+from tests.support.fake_hosts.fake_host import NEW_OPTIONS, OLD_OPTIONS, FakeHost
 
 PLAYBOOK = Path(__file__).parents[3] / "docs" / "examples" / "upgrade.yml"
 NEW = make_image("3.4.0")

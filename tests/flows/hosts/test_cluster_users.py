@@ -20,7 +20,7 @@ from shardlift.errors import DriverError
 from shardlift.hosts.local.driver import LocalDriver
 from shardlift.hosts.local.layout import NodePaths
 from shardlift.hosts.local.users import NodeUser, SystemUsers, account_name, find_user, node_user
-from tests.support.hosts.driver_fakes import FakeHost, open_home
+from tests.support.fake_hosts.driver_fakes import FakeHost, open_home
 
 pytestmark = pytest.mark.needs("root")
 

@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator
 import pytest
 
 from shardlift.errors import DriverError
-from tests.support.hosts.driver_fakes import FakeHost, open_home
+from tests.support.fake_hosts.driver_fakes import FakeHost, open_home
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="we know only on Linux who holds a lock")
 

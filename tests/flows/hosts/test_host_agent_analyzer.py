@@ -8,7 +8,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from tests.support.hosts.agent_shell import AgentShell, agent_shell
+from tests.support.fake_hosts.agent_shell import AgentShell, agent_shell
 
 ENGINE = "org.opensearch.bootstrap.OpenSearch"
 ANALYZER = "org.opensearch.performanceanalyzer.PerformanceAnalyzerApp"

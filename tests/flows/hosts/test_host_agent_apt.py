@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.hosts.agent_shell import agent_shell
+from tests.support.fake_hosts.agent_shell import agent_shell
 
 FILE, HTTP = "file:/srv/flat", "http://127.0.0.1:8099/flat"
 NO_KEY = (

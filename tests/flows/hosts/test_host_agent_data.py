@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.support.hosts.agent_shell import agent_shell
+from tests.support.fake_hosts.agent_shell import agent_shell
 
 NODE_ID = "-hT3x9QeRkaZ0b_7LmPq1w"
 STATE = "nodes/0/_state/node-0.st"

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.support.hosts.agent_shell import agent_shell
+from tests.support.fake_hosts.agent_shell import agent_shell
 
 # As in Graylog's package.
 SYSTEMCTL = r"""printf '%s\n' LoadState=loaded \

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.support.hosts.agent_shell import AgentShell, agent_shell
+from tests.support.fake_hosts.agent_shell import AgentShell, agent_shell
 
 HERE = "format=rpm package=opensearch version=3.4.0 SOURCES=$HOST/none VERSION_LOCKS=$HOST/versionlock.toml\n"
 # dnf 4 with `exit_on_lock`, while `locks` has lines: each call takes one.

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.support.hosts.agent_shell import AgentShell, agent_shell
+from tests.support.fake_hosts.agent_shell import AgentShell, agent_shell
 
 HERE = """
 kind='deb opensearch' format=deb product=opensearch package=opensearch version=3.4.0 prefix=OPENSEARCH

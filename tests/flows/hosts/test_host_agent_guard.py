@@ -10,7 +10,7 @@ import pytest
 from shardlift.hosts.agent.systemd import HostAgent
 from shardlift.hosts.protocol import Completed
 from tests.flows.hosts.test_host_agent import FakeHost, installed_agent
-from tests.support.hosts.agent_shell import AgentShell, agent_shell
+from tests.support.fake_hosts.agent_shell import AgentShell, agent_shell
 
 # systemd, with one unit. It starts nothing whose condition fails, and says that it has done so.
 SYSTEMCTL = r"""

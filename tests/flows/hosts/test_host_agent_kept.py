@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.support import needs
-from tests.support.hosts.agent_shell import AgentShell, agent_shell
+from tests.support.fake_hosts.agent_shell import AgentShell, agent_shell
 
 FIRST, SECOND = "1" * 64, "2" * 64  # attempts
 SHARD = "nodes/0/indices/books/0"

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.support.hosts.agent_shell import AgentShell, agent_shell
+from tests.support.fake_hosts.agent_shell import AgentShell, agent_shell
 
 HERE = """
 REHEARSAL=$HOST/rehearsal folders="$HOST/a

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.support.hosts.agent_shell import AgentShell, agent_shell
+from tests.support.fake_hosts.agent_shell import AgentShell, agent_shell
 
 # `timers` has the active ones. A timer runs the service of the same name.
 SYSTEMCTL = r"""

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 from shardlift.hosts.agent.systemd import pack_rehearsal_files
-from tests.support.hosts.agent_shell import AgentShell, agent_shell
+from tests.support.fake_hosts.agent_shell import AgentShell, agent_shell
 
 UNIT, DROP_IN = "units/opensearch.service", "units/opensearch.service.d/slow.conf"
 GUARD, ENVIRONMENT = "units/opensearch.service.d/shardlift-installs.conf", "default/opensearch"

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.support.hosts.agent_shell import agent_shell
+from tests.support.fake_hosts.agent_shell import agent_shell
 
 UNIT = """
 product=opensearch conf=$HOST/config key=k1 task=$STATE/tasks/k1 unit=opensearch.service format=deb

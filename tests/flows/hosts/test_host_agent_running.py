@@ -5,7 +5,7 @@ import tarfile
 
 import pytest
 
-from tests.support.hosts.agent_shell import agent_shell
+from tests.support.fake_hosts.agent_shell import agent_shell
 
 UNIT = """
 product=opensearch home=$HOST/opt/search conf=$HOST/config task=$STATE/tasks/k1 unit=opensearch.service

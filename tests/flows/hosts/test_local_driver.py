@@ -22,8 +22,8 @@ from shardlift.errors import DriverError, UsageError
 from shardlift.hosts.local.addresses import allocate
 from shardlift.hosts.local.driver import LocalDriver
 from shardlift.hosts.local.this_machine import ThisMachine
+from tests.support.fake_hosts.driver_fakes import BY_HAND, FAILS, PARENT, RUNS, STUBBORN, FakeHost, make_node, open_home
 from tests.support.forked import exit_code, fork
-from tests.support.hosts.driver_fakes import BY_HAND, FAILS, PARENT, RUNS, STUBBORN, FakeHost, make_node, open_home
 
 
 @contextlib.asynccontextmanager

@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 
 from shardlift.errors import DriverError
-from tests.support.hosts.driver_fakes import FakeHost, open_home
+from tests.support.fake_hosts.driver_fakes import FakeHost, open_home
 
 KEY = "upgrade-1"
 

@@ -12,8 +12,8 @@ import pytest
 
 from shardlift.errors import DriverError
 from shardlift.model import EngineKind
-from tests.engine.plugin import install
-from tests.support.hosts.driver_fakes import FakeHost, make_archive, make_image, open_home
+from tests.support.engine.plugin import install
+from tests.support.fake_hosts.driver_fakes import FakeHost, make_archive, make_image, open_home
 
 KEY = "task-1"
 

@@ -18,9 +18,9 @@ from shardlift.hosts.protocol import Host, HostUnreachableError
 from shardlift.hosts.ssh.commands import SshHosts
 from shardlift.model import SshLogin
 from shardlift.system.pausing import Gate, enable_pausing
-from tests.remedies.reading import commands
 from tests.support import needs
-from tests.support.hosts.ssh_machine import PASSWORD, Machine
+from tests.support.fake_hosts.ssh_machine import PASSWORD, Machine
+from tests.support.remedies.reading import commands
 
 TIME_S = 60.0
 

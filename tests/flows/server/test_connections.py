@@ -30,7 +30,7 @@ from shardlift.server.http_server import LimitedHttp
 from tests.flows.server.test_serve import serving
 from tests.flows.simulator.test_sim_clusters import NEW, created, opened
 from tests.support.api.served import served
-from tests.support.hosts.certificates import Authority, trusting
+from tests.support.fake_hosts.certificates import Authority, trusting
 
 PATIENCE_S = 30
 QUICK_S = 0.4

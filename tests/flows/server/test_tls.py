@@ -17,7 +17,7 @@ from shardlift.errors import UsageError
 from shardlift.server import serve
 from shardlift.system.tls import check_files, client_context
 from tests.flows.server.test_serve import serving
-from tests.support.hosts.certificates import NOW, Authority
+from tests.support.fake_hosts.certificates import NOW, Authority
 
 
 @pytest.fixture

@@ -15,8 +15,8 @@ from typing import Any
 
 import pytest
 
-from tests.engine.secured import LOGIN, SecuredCluster, install, secured_cluster, start, stop, unpack
-from tests.engine.server import Server, probed
+from tests.support.engine.secured import LOGIN, SecuredCluster, install, secured_cluster, start, stop, unpack
+from tests.support.engine.server import Server, probed
 from tests.support.quick_start import command
 
 _PLAYBOOK = Path(__file__).parents[3] / "docs" / "examples" / "upgrade.yml"
@@ -61,7 +61,7 @@ async def upgraded(
 
 def inventory(cluster: SecuredCluster, engine: Path) -> Path:
     """Write an inventory in which the playbook works on the nodes of the script."""
-    script = f"env PYTHONPATH={Path(__file__).parents[3]} {sys.executable} -m tests.engine.secured"
+    script = f"env PYTHONPATH={Path(__file__).parents[3]} {sys.executable} -m tests.support.engine.secured"
     commands = {
         action: f"{script} {action} {cluster.folder}/{{{{ inventory_hostname }}}} {engine}"
         for action in ("stop", "install", "start")

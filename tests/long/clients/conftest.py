@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from tests.clients.sdks import build_programs
-from tests.hosts.fixtures import books, rack
+from tests.support.clients.sdks import build_programs
+from tests.support.real_hosts.fixtures import books, rack
 
 __all__ = ["books", "rack"]
 

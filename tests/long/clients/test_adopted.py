@@ -11,14 +11,14 @@ from typing import Any
 import httpx
 import pytest
 
-from tests.clients.scenario import Member, scenario
-from tests.engine.secured import ADMIN, LOGIN
-from tests.engine.server import Server
-from tests.hosts.books import HOSTS, SPARE, Books
-from tests.hosts.rack import BACKUPS, address
-from tests.hosts.upgrades import adopt, log_in, renew
-from tests.support.hosts.certificates import trusting
+from tests.support.clients.scenario import Member, scenario
+from tests.support.engine.secured import ADMIN, LOGIN
+from tests.support.engine.server import Server
+from tests.support.fake_hosts.certificates import trusting
 from tests.support.quick_start import command
+from tests.support.real_hosts.books import HOSTS, SPARE, Books
+from tests.support.real_hosts.rack import BACKUPS, address
+from tests.support.real_hosts.upgrades import adopt, log_in, renew
 
 _SETTINGS = "/etc/opensearch/opensearch.yml"
 _SNAPSHOTS = {"cluster_permissions": ["cluster:admin/snapshot/create", "cluster:admin/snapshot/delete"]}

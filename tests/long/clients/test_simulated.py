@@ -13,7 +13,7 @@ from shardlift.emulator.server import Ready, Shape, emulating
 from shardlift.model import Health, Simulation
 from shardlift.service.service import Service
 from shardlift.simulator.engine import SimEngine
-from tests.clients.scenario import Member, scenario
+from tests.support.clients.scenario import Member, scenario
 
 
 class Simulated:

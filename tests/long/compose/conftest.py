@@ -2,6 +2,6 @@
 
 from __future__ import annotations
 
-from tests.compose.fixtures import docker, project
+from tests.support.compose.fixtures import docker, project
 
 __all__ = ["docker", "project"]

@@ -15,13 +15,13 @@ from typing import Any
 import httpx
 import pytest
 
-from tests.compose.docker_engine import REGISTRY, SSH_HOST, DockerEngine, running_engine
-from tests.compose.examples import FAKE, FAKE_NEW, FAKE_OLD, start_fake_node, write_fake_node
-from tests.compose.images import HELPER
-from tests.compose.other_engines import ContainerdStore, Docker28, Podman, Rootless, RootlessWithoutCgroup
-from tests.compose.projects import NAME, OWNER, Project
-from tests.compose.wrapped_docker import WrappedDocker
 from tests.long.compose.test_faults import ROLLBACK, UPGRADE, assert_restored, assert_runs
+from tests.support.compose.docker_engine import REGISTRY, SSH_HOST, DockerEngine, running_engine
+from tests.support.compose.examples import FAKE, FAKE_NEW, FAKE_OLD, start_fake_node, write_fake_node
+from tests.support.compose.images import HELPER
+from tests.support.compose.other_engines import ContainerdStore, Docker28, Podman, Rootless, RootlessWithoutCgroup
+from tests.support.compose.projects import NAME, OWNER, Project
+from tests.support.compose.wrapped_docker import WrappedDocker
 
 _OLD_IMAGE = f"{FAKE}:{FAKE_OLD}"
 _MANIFESTS = f"http://{FAKE.replace(REGISTRY, f'{REGISTRY}/v2')}/manifests"

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from tests.compose.earlier_release import COMMITS, upgrade_with_earlier_release
-from tests.compose.examples import DASHBOARDS_SERVICE, FAKE_NEW, FAKE_OLD, start_fake_node
-from tests.compose.projects import NAME, Project
+from tests.support.compose.earlier_release import COMMITS, upgrade_with_earlier_release
+from tests.support.compose.examples import DASHBOARDS_SERVICE, FAKE_NEW, FAKE_OLD, start_fake_node
+from tests.support.compose.projects import NAME, Project
 
 pytestmark = [pytest.mark.needs("git"), pytest.mark.parametrize("commit", COMMITS)]
 

@@ -11,15 +11,15 @@ import httpx
 import pytest
 
 from shardlift.model import SubStep
-from tests.compose import images
-from tests.compose.docker_engine import SSH_HOST
-from tests.compose.examples import NEW, OLD, THREE, start_elasticsearch, start_opensearch, start_three_nodes
-from tests.compose.projects import NAME, Project, has_ended
-from tests.compose.round_trip import upgrade_and_roll_back
-from tests.engine.application import Application
-from tests.engine.secured import ADMIN, LOGIN
-from tests.hosts.full_cluster import repeating
-from tests.hosts.upgrades import approve
+from tests.support.compose import images
+from tests.support.compose.docker_engine import SSH_HOST
+from tests.support.compose.examples import NEW, OLD, THREE, start_elasticsearch, start_opensearch, start_three_nodes
+from tests.support.compose.projects import NAME, Project, has_ended
+from tests.support.compose.round_trip import upgrade_and_roll_back
+from tests.support.engine.application import Application
+from tests.support.engine.secured import ADMIN, LOGIN
+from tests.support.real_hosts.full_cluster import repeating
+from tests.support.real_hosts.upgrades import approve
 
 _KIBANA = f"""\
   kibana:

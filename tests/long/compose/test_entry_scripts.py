@@ -14,10 +14,10 @@ from shardlift.hosts.compose.services import Services
 from shardlift.hosts.local.this_machine import ThisMachine
 from shardlift.model import Finding, Severity, Version
 from shardlift.model.access import ComposeNode, ComposeProject
-from tests.compose import images
-from tests.compose.examples import FAKE_OLD, SECRET, THREE, start_fake_node, write_fake_node
-from tests.compose.projects import NAME, Project
-from tests.compose.vendor_projects import EIGHT, SEVEN, start_fake_demo_cluster, write_single_elasticsearch
+from tests.support.compose import images
+from tests.support.compose.examples import FAKE_OLD, SECRET, THREE, start_fake_node, write_fake_node
+from tests.support.compose.projects import NAME, Project
+from tests.support.compose.vendor_projects import EIGHT, SEVEN, start_fake_demo_cluster, write_single_elasticsearch
 
 _BEHIND_INIT = """\
       - TINI:/tini:ro

@@ -11,9 +11,9 @@ from shardlift.hosts.compose.last_start import explain_container_exit
 from shardlift.hosts.compose.services import Services
 from shardlift.hosts.local.this_machine import ThisMachine
 from shardlift.model.access import ComposeProject
-from tests.compose.images import HELPER, build_helper, build_minimal_engine
-from tests.compose.projects import Project
-from tests.compose.vendor_projects import EIGHT, ELASTICSEARCH, SEVEN
+from tests.support.compose.images import HELPER, build_helper, build_minimal_engine
+from tests.support.compose.projects import Project
+from tests.support.compose.vendor_projects import EIGHT, ELASTICSEARCH, SEVEN
 
 STALE = "echo 'java.lang.IllegalStateException: of an earlier run'; exit 1"
 KILLED = "sh -c 'kill -s KILL $$' 2>/dev/null; exit $?"

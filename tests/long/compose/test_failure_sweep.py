@@ -1,4 +1,4 @@
-"""Each Docker command and file write of an upgrade, a rollback and a rejection fails in turn (`hosts/sweep.py`)."""
+"""Each Docker command and file write of an upgrade, a rollback and a rejection fails in turn (`real_hosts/sweep.py`)."""
 
 from __future__ import annotations
 
@@ -8,10 +8,10 @@ from types import SimpleNamespace
 import httpx
 import pytest
 
-from tests.compose.examples import FAKE_NEW, FAKE_OLD, start_fake_node, start_three_nodes
-from tests.compose.projects import NAME, Project
-from tests.compose.wrapped_docker import WrappedDocker
-from tests.hosts.sweep import Sweep
+from tests.support.compose.examples import FAKE_NEW, FAKE_OLD, start_fake_node, start_three_nodes
+from tests.support.compose.projects import NAME, Project
+from tests.support.compose.wrapped_docker import WrappedDocker
+from tests.support.real_hosts.sweep import Sweep
 
 _UPGRADE = ("upgrade", NAME, "--to", FAKE_NEW, "--downtime", "--no-rehearse", "--watch")
 

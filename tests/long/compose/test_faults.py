@@ -9,11 +9,18 @@ from pathlib import Path
 import pytest
 
 from shardlift.model import SubStep
-from tests.compose.examples import DASHBOARDS_SERVICE, FAKE, FAKE_NEW, FAKE_OLD, start_fake_node, write_fake_node
-from tests.compose.projects import NAME, Project, has_ended
-from tests.compose.small_disk import filled, small_disk
-from tests.compose.wrapped_docker import WrappedDocker
-from tests.hosts.installed_agent import INJECTED
+from tests.support.compose.examples import (
+    DASHBOARDS_SERVICE,
+    FAKE,
+    FAKE_NEW,
+    FAKE_OLD,
+    start_fake_node,
+    write_fake_node,
+)
+from tests.support.compose.projects import NAME, Project, has_ended
+from tests.support.compose.small_disk import filled, small_disk
+from tests.support.compose.wrapped_docker import WrappedDocker
+from tests.support.real_hosts.installed_agent import INJECTED
 
 UPGRADE = ("upgrade", NAME, "--to", FAKE_NEW, "--downtime", "--no-rehearse")
 ROLLBACK = ("task", "rollback", NAME, "--yes", "--no-rehearse")

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.compose.docker_engine import SSH_HOST
-from tests.compose.examples import (
+from tests.support.compose.docker_engine import SSH_HOST
+from tests.support.compose.examples import (
     DASHBOARDS_SERVICE,
     FAKE_NEW,
     FAKE_OLD,
@@ -16,9 +16,9 @@ from tests.compose.examples import (
     start_three_nodes,
     write_fake_node,
 )
-from tests.compose.images import HELPER, build_dashboards
-from tests.compose.projects import NAME, Project
-from tests.compose.wrapped_docker import WrappedDocker
+from tests.support.compose.images import HELPER, build_dashboards
+from tests.support.compose.projects import NAME, Project
+from tests.support.compose.wrapped_docker import WrappedDocker
 
 CHECK = ("check", NAME, "--to", FAKE_NEW, "--downtime")
 UPGRADE = ("upgrade", *CHECK[1:], "--no-rehearse", "--watch")

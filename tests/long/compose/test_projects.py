@@ -11,7 +11,7 @@ import pytest
 from huaweicloudsdkcore.auth.credentials import BasicCredentials
 from huaweicloudsdkcss import v1
 
-from tests.compose.examples import (
+from tests.support.compose.examples import (
     DASHBOARDS_SERVICE,
     FAKE,
     FAKE_NEW,
@@ -20,8 +20,8 @@ from tests.compose.examples import (
     start_three_nodes,
     write_fake_node,
 )
-from tests.compose.images import HELPER, build_dashboards
-from tests.compose.projects import NAME, Project, has_ended
+from tests.support.compose.images import HELPER, build_dashboards
+from tests.support.compose.projects import NAME, Project, has_ended
 from tests.support.quick_start import command
 
 UPGRADE = ("upgrade", NAME, "--to", FAKE_NEW, "--downtime", "--watch")

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from tests.compose.examples import FAKE, FAKE_NEW, FAKE_OLD, write_fake_node
-from tests.compose.projects import NAME, Project
+from tests.support.compose.examples import FAKE, FAKE_NEW, FAKE_OLD, write_fake_node
+from tests.support.compose.projects import NAME, Project
 
 _RESTART = ("restart", NAME, "--downtime", "--watch")
 _UPGRADE = ("upgrade", NAME, "--to", FAKE_NEW, "--downtime", "--no-rehearse", "--watch")

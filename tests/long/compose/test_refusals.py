@@ -8,9 +8,17 @@ import subprocess
 
 import pytest
 
-from tests.compose.docker_engine import SSH_HOST
-from tests.compose.examples import FAKE, FAKE_NEW, FAKE_OLD, SECRET, start_fake_node, start_three_nodes, write_fake_node
-from tests.compose.projects import NAME, Project
+from tests.support.compose.docker_engine import SSH_HOST
+from tests.support.compose.examples import (
+    FAKE,
+    FAKE_NEW,
+    FAKE_OLD,
+    SECRET,
+    start_fake_node,
+    start_three_nodes,
+    write_fake_node,
+)
+from tests.support.compose.projects import NAME, Project
 
 CHECK = ("check", NAME, "--to", FAKE_NEW, "--downtime")
 UPGRADE = ("upgrade", *CHECK[1:], "--no-rehearse", "--watch")

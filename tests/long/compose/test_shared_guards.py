@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from tests.compose.examples import FAKE_NEW, write_fake_node
-from tests.compose.projects import NAME, Project
+from tests.support.compose.examples import FAKE_NEW, write_fake_node
+from tests.support.compose.projects import NAME, Project
 
 _CHECK = ("check", NAME, "--to", FAKE_NEW, "--downtime")
 _CACHE = "node.search.cache.size"

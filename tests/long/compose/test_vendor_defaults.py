@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from tests.compose.examples import NEW, OLD
-from tests.compose.projects import NAME, Project, has_ended
-from tests.compose.round_trip import upgrade_and_roll_back
-from tests.compose.vendor_projects import (
+from tests.support.compose.examples import NEW, OLD
+from tests.support.compose.projects import NAME, Project, has_ended
+from tests.support.compose.round_trip import upgrade_and_roll_back
+from tests.support.compose.vendor_projects import (
     EIGHT,
     NINE,
     SEVEN,
@@ -15,7 +15,7 @@ from tests.compose.vendor_projects import (
     start_demo_security,
     start_shared_settings,
 )
-from tests.engine.secured import ADMIN
+from tests.support.engine.secured import ADMIN
 
 _BOOKS = 20
 

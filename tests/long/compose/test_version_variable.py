@@ -4,8 +4,15 @@ from __future__ import annotations
 
 import re
 
-from tests.compose.examples import FAKE, FAKE_NEW, FAKE_OLD, define_idle_service, start_fake_node, write_fake_node
-from tests.compose.projects import NAME, Project
+from tests.support.compose.examples import (
+    FAKE,
+    FAKE_NEW,
+    FAKE_OLD,
+    define_idle_service,
+    start_fake_node,
+    write_fake_node,
+)
+from tests.support.compose.projects import NAME, Project
 
 CHECK = ("check", NAME, "--to", FAKE_NEW, "--downtime")
 UPGRADE = ("upgrade", *CHECK[1:], "--watch")

@@ -12,13 +12,13 @@ from pathlib import Path
 
 import pytest
 
-from tests.engine import secured
-from tests.engine.application import EVENTS, PRODUCTS, USER
-from tests.engine.full_distribution import ELASTICSEARCH_6, OPENSEARCH_2
-from tests.engine.restoring import Site, open_site
-from tests.remedies.ledger import IN_X_PACK_6
-from tests.remedies.sources import fixed_questions
 from tests.support.api.running_server import until
+from tests.support.engine import secured
+from tests.support.engine.application import EVENTS, PRODUCTS, USER
+from tests.support.engine.full_distribution import ELASTICSEARCH_6, OPENSEARCH_2
+from tests.support.engine.restoring import Site, open_site
+from tests.support.remedies.ledger import IN_X_PACK_6
+from tests.support.remedies.sources import fixed_questions
 
 pytestmark = pytest.mark.timeout(900)
 

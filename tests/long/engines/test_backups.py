@@ -22,13 +22,13 @@ from shardlift.engine.roles import role_of
 from shardlift.errors import EngineError
 from shardlift.model import Access, EngineKind, Finding, Policy, Severity, SnapshotState
 from shardlift.model.requests import UpgradeRequest
-from tests.engine import mounts
-from tests.engine.cluster import RealCluster, linked_images, real_cluster
-from tests.engine.managed_cluster import request_in
-from tests.engine.secured import LOGIN, secured_cluster
 from tests.support import needs
 from tests.support.api.api_client import assert_error, open_api
 from tests.support.api.api_world import World
+from tests.support.engine import mounts
+from tests.support.engine.cluster import RealCluster, linked_images, real_cluster
+from tests.support.engine.managed_cluster import request_in
+from tests.support.engine.secured import LOGIN, secured_cluster
 
 pytestmark = [pytest.mark.timeout(900), pytest.mark.asyncio(loop_scope="module")]
 

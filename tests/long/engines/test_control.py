@@ -18,8 +18,8 @@ from shardlift.demo.client import Call, ClusterClient
 from shardlift.demo.stage import Stage, under_load, versions
 from shardlift.model import Strategy
 from shardlift.service.home.profile import read_credentials
-from tests.engine.cluster import RATES, say
-from tests.engine.sdk_upgrade import (
+from tests.support.engine.cluster import RATES, say
+from tests.support.engine.sdk_upgrade import (
     Sdk,
     Server,
     assert_served,

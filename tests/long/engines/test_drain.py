@@ -11,8 +11,8 @@ import pytest
 from shardlift.demo.stage import Stage, under_load
 from shardlift.model import Strategy
 from shardlift.service.home.profile import read_credentials
-from tests.engine.cluster import RATES, say
-from tests.engine.sdk_upgrade import (
+from tests.support.engine.cluster import RATES, say
+from tests.support.engine.sdk_upgrade import (
     NOTHING_LEFT,
     Sdk,
     Server,

@@ -20,8 +20,8 @@ from shardlift.hosts.local.this_machine import FolderAgent, ThisMachine
 from shardlift.model import SubStep
 from shardlift.server.backends import open_home_service
 from shardlift.service.home.profile import read_credentials
-from tests.engine.cluster import RATES, real_home, say
-from tests.engine.sdk_upgrade import NOTHING_LEFT, assert_served, processes, settings_of
+from tests.support.engine.cluster import RATES, real_home, say
+from tests.support.engine.sdk_upgrade import NOTHING_LEFT, assert_served, processes, settings_of
 from tests.support.quick_start import command
 
 pytestmark = [pytest.mark.timeout(1800), pytest.mark.needs("git")]
@@ -47,6 +47,7 @@ def begin(commit: str, home: Path, strategy: str, last: SubStep) -> str:
     task = json.loads(run("shardlift", "upgrade", "books", "--to", _NEW, "--json"))
     second = [*dict.fromkeys(step["node"] for step in task["steps"])][1]
     (home / "points.json").write_text(json.dumps([["acted", second, last]]))
+    # The module comes from the earlier release's checkout, which has it at this path.
     run("tests.engine.crashing_serve", str(home), str(home / "points.json"), code=-signal.SIGKILL)
     return task["task_id"]
 

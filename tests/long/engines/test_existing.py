@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.engine.secured import LOGIN, SecuredCluster, secured_cluster
+from tests.support.engine.secured import LOGIN, SecuredCluster, secured_cluster
 
 # Findings that a read-only login always gets. The test's Elasticsearch is a build without the check for 9.
 ALWAYS = {

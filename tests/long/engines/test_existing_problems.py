@@ -10,8 +10,8 @@ from typing import Any
 import httpx
 import pytest
 
-from tests.engine.cluster import real_cluster
-from tests.remedies.reading import ways
+from tests.support.engine.cluster import real_cluster
+from tests.support.remedies.reading import ways
 
 WATERMARKS = [f"cluster.routing.allocation.disk.watermark.{name}" for name in ("low", "high", "flood_stage")]
 RULES = {"disk_watermarks", "cluster_writable", "shard_limit_room"}

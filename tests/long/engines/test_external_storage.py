@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from shardlift.planning.rules.kept_files import find_storage_problems
-from tests.engine.cluster import RealCluster, real_cluster
+from tests.support.engine.cluster import RealCluster, real_cluster
 
 _REMOTE_STORE = """
 node.attr.remote_store:

@@ -13,10 +13,10 @@ from shardlift.images.catalogue import Catalogue
 from shardlift.images.store import ImageStore
 from shardlift.model.read_filters import FilterKind, ReadFilter, ReadFilters
 from shardlift.work.copy_checks import check_visibility
-from tests.engine import full_distribution
-from tests.engine.cluster import RealCluster, linked_images, real_cluster
-from tests.engine.secured import SecuredCluster, SecuredNode, secured_cluster, unpack_engine
-from tests.support.hosts.certificates import trusting
+from tests.support.engine import full_distribution
+from tests.support.engine.cluster import RealCluster, linked_images, real_cluster
+from tests.support.engine.secured import SecuredCluster, SecuredNode, secured_cluster, unpack_engine
+from tests.support.fake_hosts.certificates import trusting
 
 ACCOUNT = ("operator", "Filtered-horse-3")
 

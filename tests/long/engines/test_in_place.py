@@ -9,8 +9,8 @@ import pytest
 
 from shardlift.demo.stage import under_load
 from shardlift.model import Strategy
-from tests.engine.cluster import RATES, say
-from tests.engine.sdk_upgrade import (
+from tests.support.engine.cluster import RATES, say
+from tests.support.engine.sdk_upgrade import (
     NOTHING_LEFT,
     ORDERS,
     Sdk,

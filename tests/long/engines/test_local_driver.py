@@ -22,7 +22,7 @@ from shardlift.hosts.local.driver import LocalDriver
 from shardlift.images.catalogue import Catalogue
 from shardlift.images.store import ImageStore
 from shardlift.model import InstanceType, Node
-from tests.support.hosts.driver_fakes import open_home
+from tests.support.fake_hosts.driver_fakes import open_home
 
 _BOOT_TIMEOUT_S = 240
 _STARTER = """

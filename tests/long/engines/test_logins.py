@@ -14,8 +14,8 @@ from typing import Any
 import httpx
 import pytest
 
-from tests.engine import ldap
-from tests.engine.secured import ADMIN, LOGIN, SecuredCluster, SecuredNode, secured_cluster, start, stop, unpack
+from tests.support.engine import ldap
+from tests.support.engine.secured import ADMIN, LOGIN, SecuredCluster, SecuredNode, secured_cluster, start, stop, unpack
 
 AFFECTED = "opensearch:3.4.0"
 SECURITY_API = "/_plugins/_security/api"
@@ -104,7 +104,7 @@ def write_host_command(cluster: SecuredCluster) -> Path:
     threading.Thread(target=process.wait, daemon=True).start()
     script = cluster.folder / "host-command"
     script.write_text(
-        f"#!/bin/sh\nPYTHONPATH={Path(__file__).parents[3]} exec {sys.executable} -m tests.engine.secured "
+        f"#!/bin/sh\nPYTHONPATH={Path(__file__).parents[3]} exec {sys.executable} -m tests.support.engine.secured "
         f'"$SHARDLIFT_ACTION" {cluster.nodes[0].home} {unpack(AFFECTED, cluster.folder)}\n'
     )
     script.chmod(0o755)

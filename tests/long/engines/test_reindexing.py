@@ -17,9 +17,9 @@ from shardlift.errors import RefusedError, ShardliftError
 from shardlift.model import Rebuild
 from shardlift.system.clock import SystemClock
 from shardlift.work.rebuild_index import Reindexing
-from tests.engine.cluster import RealCluster, real_cluster, shared_images
-from tests.engine.managed_cluster import request_in
-from tests.engine.reindex_module import images_with_reindex
+from tests.support.engine.cluster import RealCluster, real_cluster, shared_images
+from tests.support.engine.managed_cluster import request_in
+from tests.support.engine.reindex_module import images_with_reindex
 
 DOCUMENTS = 3_000
 SHAPE = {

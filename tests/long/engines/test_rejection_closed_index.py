@@ -9,8 +9,8 @@ import pytest
 from shardlift.errors import RefusedError
 from shardlift.model import Policy, Strategy, TaskStatus
 from shardlift.model.requests import UpgradeRequest
-from tests.engine.cluster import real_cluster
-from tests.engine.managed_cluster import managed_cluster, request_in
+from tests.support.engine.cluster import real_cluster
+from tests.support.engine.managed_cluster import managed_cluster, request_in
 
 _DOCUMENTS, _REPLICAS = 60, 1
 

@@ -23,14 +23,14 @@ from shardlift.model.requests import UpgradeRequest
 from shardlift.planning.advice.runbook import Action
 from shardlift.planning.rules.archived_settings import archived_removal, remove_all_archived
 from shardlift.planning.rules.placement import searchable_snapshots
-from tests.engine import plugin
-from tests.engine.blocking_states import ALLOCATION, PIN, index_settings, new_index, persistent
-from tests.engine.cluster import RealCluster, linked_images, real_cluster, say
-from tests.engine.managed_cluster import ManagedCluster, managed_cluster, request_in
-from tests.remedies import troubles
-from tests.remedies.cases import DOCUMENTS, UNKNOWN_LATER, UNKNOWN_TO_INDICES, filled
-from tests.remedies.reading import ways
 from tests.support.clusters.worlds import once
+from tests.support.engine import plugin
+from tests.support.engine.blocking_states import ALLOCATION, PIN, index_settings, new_index, persistent
+from tests.support.engine.cluster import RealCluster, linked_images, real_cluster, say
+from tests.support.engine.managed_cluster import ManagedCluster, managed_cluster, request_in
+from tests.support.remedies import troubles
+from tests.support.remedies.cases import DOCUMENTS, UNKNOWN_LATER, UNKNOWN_TO_INDICES, filled
+from tests.support.remedies.reading import ways
 from tests.unit.planning.test_rules import WARNS
 
 pytestmark = pytest.mark.timeout(600)

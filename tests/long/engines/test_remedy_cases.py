@@ -15,15 +15,15 @@ from shardlift.model import Finding, Version, ZoneChange
 from shardlift.planning.paths.reindexing import plan_rebuilds
 from shardlift.system.clock import SystemClock
 from shardlift.work.checking.check import check_intent
-from tests.engine.blocking_states import ALLOCATION, index_settings, new_index, persistent
-from tests.engine.cluster import RealCluster, real_cluster, say
-from tests.engine.fixtures import QUICK
-from tests.engine.managed_cluster import ManagedCluster, managed_cluster
-from tests.remedies import troubles
-from tests.remedies.cases import CASES, DOCUMENTS, ELASTICSEARCH, OPENSEARCH, THIRD, Case, filled
-from tests.remedies.ledger import NOT_IN_THE_ARCHIVES
-from tests.remedies.reading import Way, ways
-from tests.remedies.sources import fixed_questions
+from tests.support.engine.blocking_states import ALLOCATION, index_settings, new_index, persistent
+from tests.support.engine.cluster import RealCluster, real_cluster, say
+from tests.support.engine.fixtures import QUICK
+from tests.support.engine.managed_cluster import ManagedCluster, managed_cluster
+from tests.support.remedies import troubles
+from tests.support.remedies.cases import CASES, DOCUMENTS, ELASTICSEARCH, OPENSEARCH, THIRD, Case, filled
+from tests.support.remedies.ledger import NOT_IN_THE_ARCHIVES
+from tests.support.remedies.reading import Way, ways
+from tests.support.remedies.sources import fixed_questions
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

@@ -10,8 +10,8 @@ from typing import Any
 import httpx
 import pytest
 
-from tests.engine.cluster import RealCluster, real_cluster
-from tests.engine.repositories import add_private_directory
+from tests.support.engine.cluster import RealCluster, real_cluster
+from tests.support.engine.repositories import add_private_directory
 
 pytestmark = pytest.mark.timeout(1500)
 

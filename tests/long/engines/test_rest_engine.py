@@ -13,7 +13,7 @@ import pytest
 from shardlift.engine.rest import RestEngine
 from shardlift.errors import EngineError
 from shardlift.model import CopyState, EngineKind, Health, NodeSeen, Observation, RetainedCopy, ShardCopy, Version
-from tests.engine.cluster import RealCluster, real_cluster
+from tests.support.engine.cluster import RealCluster, real_cluster
 
 _DOCS = 200
 _SIZES_EVERY_S = 10.0

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.engine.secured import LOGIN, SecuredCluster, SecuredNode, secured_cluster
 from tests.support.api.running_server import until
+from tests.support.engine.secured import LOGIN, SecuredCluster, SecuredNode, secured_cluster
 from tests.support.quick_start import Shardlift, command
 
 pytestmark = pytest.mark.timeout(600)

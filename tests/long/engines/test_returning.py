@@ -16,10 +16,10 @@ from shardlift.model.requests import RestartRequest, UpgradeRequest
 from shardlift.server.real_backend import RealBackend
 from shardlift.service.opening import open_service
 from shardlift.system.clock import SystemClock
-from tests.engine.blocking_states import ALLOCATION, PIN, index_settings, new_index, persistent
-from tests.engine.cluster import real_cluster, say
-from tests.engine.managed_cluster import ManagedCluster, managed_cluster, request_in
-from tests.remedies.reading import commands
+from tests.support.engine.blocking_states import ALLOCATION, PIN, index_settings, new_index, persistent
+from tests.support.engine.cluster import real_cluster, say
+from tests.support.engine.managed_cluster import ManagedCluster, managed_cluster, request_in
+from tests.support.remedies.reading import commands
 
 pytestmark = pytest.mark.timeout(1800)
 

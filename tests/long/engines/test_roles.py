@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.answers.nodes import SECURED, running
-from tests.answers.roles import refusals
-from tests.answers.scenes import play_all
-from tests.engine.secured import SecuredNode, secured_cluster
+from tests.support.answers.nodes import SECURED, running
+from tests.support.answers.roles import refusals
+from tests.support.answers.scenes import play_all
+from tests.support.engine.secured import SecuredNode, secured_cluster
 from tests.support.quick_start import command
 
 

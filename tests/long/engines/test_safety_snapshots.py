@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.engine.restoring import Site, open_site
+from tests.support.engine.restoring import Site, open_site
 
 pytestmark = pytest.mark.timeout(900)
 _REPLACE = ("--replace", "--yes", "--json")

@@ -13,11 +13,11 @@ from pathlib import Path
 import pytest
 
 from shardlift.execution.executor import Event
-from tests.engine.blocking_states import index_settings, new_index
-from tests.engine.cluster import real_cluster, say
-from tests.engine.managed_cluster import ManagedCluster, managed_cluster
 from tests.support.clusters import scenarios
 from tests.support.clusters.scenario_cluster import ScenarioCluster
+from tests.support.engine.blocking_states import index_settings, new_index
+from tests.support.engine.cluster import real_cluster, say
+from tests.support.engine.managed_cluster import ManagedCluster, managed_cluster
 
 pytestmark = pytest.mark.timeout(600)
 

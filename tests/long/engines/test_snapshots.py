@@ -24,9 +24,9 @@ from shardlift.demo.stage import DemoOptions, Stage, staged
 from shardlift.errors import EngineError
 from shardlift.model import Strategy
 from shardlift.server.app import create_app
-from tests.engine.cluster import runner_of, say
 from tests.support.api.running_server import until
 from tests.support.api.served import served_here
+from tests.support.engine.cluster import runner_of, say
 
 pytestmark = pytest.mark.timeout(900)
 

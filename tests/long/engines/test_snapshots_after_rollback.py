@@ -8,7 +8,7 @@ from pathlib import Path
 import httpx
 import pytest
 
-from tests.engine.cluster import linked_images, real_home
+from tests.support.engine.cluster import linked_images, real_home
 from tests.support.quick_start import Shardlift, command
 
 OLD, NEW = "opensearch:2.19.4", "opensearch:3.4.0"

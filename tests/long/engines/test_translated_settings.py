@@ -12,7 +12,7 @@ from shardlift.hosts.configuration.translate import Release, translate_settings
 from shardlift.hosts.configuration.yaml_settings import SettingsFile
 from shardlift.images.catalogue import Catalogue
 from shardlift.releases.removed_settings import removed_in
-from tests.engine.cluster import RealCluster, real_cluster, shared_images
+from tests.support.engine.cluster import RealCluster, real_cluster, shared_images
 
 # Old name, value, new name.
 Renames = tuple[tuple[str, str, str], ...]

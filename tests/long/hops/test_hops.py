@@ -20,8 +20,8 @@ from shardlift.errors import RefusedError
 from shardlift.model import Strategy, TaskStatus, UpgradePath, UpgradePathStatus, WaitKind
 from shardlift.model.requests import UpgradeRequest
 from shardlift.text.readable import release_name
-from tests.engine.cluster import RATES, say
-from tests.engine.loaded_cluster import LoadedCluster, assert_served, ess, loaded_cluster, upgrade
+from tests.support.engine.cluster import RATES, say
+from tests.support.engine.loaded_cluster import LoadedCluster, assert_served, ess, loaded_cluster, upgrade
 
 pytestmark = pytest.mark.timeout(1800)
 

@@ -2,6 +2,6 @@
 
 from __future__ import annotations
 
-from tests.hosts.fixtures import books, fake_books, rack, small_books
+from tests.support.real_hosts.fixtures import books, fake_books, rack, small_books
 
 __all__ = ["books", "fake_books", "rack", "small_books"]

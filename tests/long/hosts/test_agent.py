@@ -1,6 +1,6 @@
 """The host agent on a real host: what it reports, what survives a lost host, and one sentence for each failure.
 
-The installed engine is a small program (`tests/hosts/fake_engine.py`). The packages that the agent installs are real,
+The installed engine is a small program (`tests/support/real_hosts/fake_engine.py`). The packages that the agent installs are real,
 and so are the engines that it rehearses.
 """
 
@@ -23,10 +23,10 @@ from shardlift.hosts.protocol import HostUnreachableError
 from shardlift.hosts.ssh.commands import SshHosts
 from shardlift.images.extras import Extra, Extras
 from shardlift.model import PluginSeen, Rehearsal, SshLogin
-from tests.hosts.packages import OPENSEARCH_PLUGIN as PLUGIN
-from tests.hosts.packages import fakes, rpms
-from tests.hosts.rack import Rack
-from tests.remedies.reading import commands
+from tests.support.real_hosts.packages import OPENSEARCH_PLUGIN as PLUGIN
+from tests.support.real_hosts.packages import fakes, rpms
+from tests.support.real_hosts.rack import Rack
+from tests.support.remedies.reading import commands
 
 SOURCE = "/etc/apt/sources.list.d/local.list"
 UNIT, PACKAGE, OLD, NEW = "opensearch.service", "opensearch", "2.19.4", "3.4.0"

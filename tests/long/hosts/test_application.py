@@ -10,10 +10,11 @@ import pytest
 from huaweicloudsdkcore.auth.credentials import BasicCredentials
 from huaweicloudsdkcss import v1
 
-from tests.engine.application import EVENTS, USER
-from tests.engine.secured import LOGIN
-from tests.hosts.books import HOSTS, Books
-from tests.hosts.full_cluster import (
+from tests.support.engine.application import EVENTS, USER
+from tests.support.engine.secured import LOGIN
+from tests.support.quick_start import command
+from tests.support.real_hosts.books import HOSTS, Books
+from tests.support.real_hosts.full_cluster import (
     DROPPED,
     TARGET,
     VERSION,
@@ -24,10 +25,9 @@ from tests.hosts.full_cluster import (
     repeating,
     store_dropped_setting,
 )
-from tests.hosts.operators import operating
-from tests.hosts.rack import BACKUPS, Rack, address
-from tests.hosts.upgrades import versions_of
-from tests.support.quick_start import command
+from tests.support.real_hosts.operators import operating
+from tests.support.real_hosts.rack import BACKUPS, Rack, address
+from tests.support.real_hosts.upgrades import versions_of
 
 _SECURITY_ADMIN = (
     "sudo env OPENSEARCH_JAVA_HOME=/usr/share/opensearch/jdk bash "

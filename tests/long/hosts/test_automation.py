@@ -7,16 +7,16 @@ from pathlib import Path
 import pytest
 
 from shardlift.model import SubStep
-from tests.engine.secured import LOGIN
-from tests.hosts.books import VERSION, Books
-from tests.hosts.fake_cluster import TARGET, create_fake_cluster
-from tests.hosts.full_cluster import grant_printed_roles, register_repository
-from tests.hosts.interrupted_command import run_interrupted
-from tests.hosts.interruptions import interrupt_and_finish, list_down_hosts
-from tests.hosts.operators import Operator
-from tests.hosts.rack import Rack
-from tests.hosts.small import open_small_books
-from tests.hosts.upgrades import adopt, log_in, start_times, versions_of
+from tests.support.engine.secured import LOGIN
+from tests.support.real_hosts.books import VERSION, Books
+from tests.support.real_hosts.fake_cluster import TARGET, create_fake_cluster
+from tests.support.real_hosts.full_cluster import grant_printed_roles, register_repository
+from tests.support.real_hosts.interrupted_command import run_interrupted
+from tests.support.real_hosts.interruptions import interrupt_and_finish, list_down_hosts
+from tests.support.real_hosts.operators import Operator
+from tests.support.real_hosts.rack import Rack
+from tests.support.real_hosts.small import open_small_books
+from tests.support.real_hosts.upgrades import adopt, log_in, start_times, versions_of
 from tests.support.scripting_page import list_jobs, run_playbook, run_script, write_queries
 
 _DOCUMENTS = 20

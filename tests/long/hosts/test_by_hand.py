@@ -10,13 +10,21 @@ from pathlib import Path
 
 import pytest
 
-from tests.engine.secured import LOGIN
-from tests.engine.server import Server, probed
-from tests.hosts.archives import TARGET, make_package_books
-from tests.hosts.books import HOSTS, Books
-from tests.hosts.rack import Rack, address
-from tests.hosts.upgrades import UPGRADE_S, add_java_option, keep_java_option, log_in, shown, use_rpm, versions_of
+from tests.support.engine.secured import LOGIN
+from tests.support.engine.server import Server, probed
 from tests.support.quick_start import command
+from tests.support.real_hosts.archives import TARGET, make_package_books
+from tests.support.real_hosts.books import HOSTS, Books
+from tests.support.real_hosts.rack import Rack, address
+from tests.support.real_hosts.upgrades import (
+    UPGRADE_S,
+    add_java_option,
+    keep_java_option,
+    log_in,
+    shown,
+    use_rpm,
+    versions_of,
+)
 
 # As people read it on a terminal.
 _PRINTED = re.compile(r"on (\w+), .*?run `(.+?)`(?:;|\.|$)", re.MULTILINE)

@@ -22,15 +22,15 @@ from huaweicloudsdkcss.v1 import (
 )
 
 from shardlift.model import SubStep
-from tests.engine.server import Server, probed
-from tests.hosts.books import HOSTS, Books
-from tests.hosts.company import ALL_HOSTS, FORCED, OWN_FILES, make_company
-from tests.hosts.packages import prepare_all
-from tests.hosts.rack import BACKUPS, address, temporary_rack
-from tests.hosts.sameness import all_of, assert_same
-from tests.hosts.upgrades import adopt, ended, log_in, nothing_left, refused, renew, shown
 from tests.support import needs
+from tests.support.engine.server import Server, probed
 from tests.support.quick_start import command
+from tests.support.real_hosts.books import HOSTS, Books
+from tests.support.real_hosts.company import ALL_HOSTS, FORCED, OWN_FILES, make_company
+from tests.support.real_hosts.packages import prepare_all
+from tests.support.real_hosts.rack import BACKUPS, address, temporary_rack
+from tests.support.real_hosts.sameness import all_of, assert_same
+from tests.support.real_hosts.upgrades import adopt, ended, log_in, nothing_left, refused, renew, shown
 
 _HOST_AT = {address(name): name for name in ALL_HOSTS}
 _BALANCE = "cluster.routing.allocation.awareness.balance"

@@ -19,17 +19,17 @@ from shardlift.hosts.ssh.commands import SshHosts
 from shardlift.hosts.ssh.sandbox import UnitSandbox
 from shardlift.model import EngineKind, SshLogin
 from shardlift.model.comparison import Request
-from tests.engine.secured import ADMIN
-from tests.engine.server import probed
-from tests.hosts import shop, zoo
-from tests.hosts.archives import TARGET, TARGET_ARCHIVE, open_archive_books
-from tests.hosts.books import Books
-from tests.hosts.packages import ELASTICSEARCH_PLUGIN
-from tests.hosts.rack import BACKUPS, Rack, address
-from tests.hosts.shop import SECRET
-from tests.hosts.small import TARGETS, open_small_books
-from tests.hosts.upgrades import UPGRADE_S, adopt, log_in, nothing_left, refused
+from tests.support.engine.secured import ADMIN
+from tests.support.engine.server import probed
 from tests.support.quick_start import command
+from tests.support.real_hosts import shop, zoo
+from tests.support.real_hosts.archives import TARGET, TARGET_ARCHIVE, open_archive_books
+from tests.support.real_hosts.books import Books
+from tests.support.real_hosts.packages import ELASTICSEARCH_PLUGIN
+from tests.support.real_hosts.rack import BACKUPS, Rack, address
+from tests.support.real_hosts.shop import SECRET
+from tests.support.real_hosts.small import TARGETS, open_small_books
+from tests.support.real_hosts.upgrades import UPGRADE_S, adopt, log_in, nothing_left, refused
 
 Shop = Callable[[str], Books]
 # What the engines were seen to answer differently: the change, and words of its finding.

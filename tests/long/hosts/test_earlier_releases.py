@@ -14,17 +14,17 @@ from pathlib import Path
 import pytest
 
 from shardlift.model import SubStep
-from tests.engine.server import Server
-from tests.hosts.books import VERSION, Books
-from tests.hosts.earlier_releases import COMMITS, EarlierRelease
-from tests.hosts.fake_cluster import KINDS, TARGET, break_version, create_fake_cluster
-from tests.hosts.foreign_files import ADD_FOREIGN_FILES, DATA, MOUNT_REPOSITORY, list_foreign_files
-from tests.hosts.installed_agent import INJECTED, InstalledAgent
-from tests.hosts.operators import Operator
-from tests.hosts.packages import archive_name, fakes
-from tests.hosts.rack import Rack
-from tests.hosts.upgrades import log_in, nothing_left, versions_of
+from tests.support.engine.server import Server
 from tests.support.quick_start import command
+from tests.support.real_hosts.books import VERSION, Books
+from tests.support.real_hosts.earlier_releases import COMMITS, EarlierRelease
+from tests.support.real_hosts.fake_cluster import KINDS, TARGET, break_version, create_fake_cluster
+from tests.support.real_hosts.foreign_files import ADD_FOREIGN_FILES, DATA, MOUNT_REPOSITORY, list_foreign_files
+from tests.support.real_hosts.installed_agent import INJECTED, InstalledAgent
+from tests.support.real_hosts.operators import Operator
+from tests.support.real_hosts.packages import archive_name, fakes
+from tests.support.real_hosts.rack import Rack
+from tests.support.real_hosts.upgrades import log_in, nothing_left, versions_of
 
 pytestmark = pytest.mark.needs("git")
 

@@ -1,4 +1,4 @@
-"""Each agent call of a full-cluster restart upgrade and of a rejection fails in turn (`hosts/sweep.py`)."""
+"""Each agent call of a full-cluster restart upgrade and of a rejection fails in turn (`real_hosts/sweep.py`)."""
 
 from __future__ import annotations
 
@@ -8,16 +8,16 @@ from pathlib import Path
 import httpx
 import pytest
 
-from tests.engine.server import Server
-from tests.hosts.books import VERSION, Books
-from tests.hosts.fake_cluster import TARGET, create_fake_cluster
-from tests.hosts.foreign_files import ADD_FOREIGN_FILES, DATA, MOUNT_REPOSITORY, list_foreign_files
-from tests.hosts.installed_agent import InstalledAgent
-from tests.hosts.operators import Operator
-from tests.hosts.rack import Rack
-from tests.hosts.sweep import Sweep
-from tests.hosts.upgrades import log_in, nothing_left, versions_of
+from tests.support.engine.server import Server
 from tests.support.quick_start import command
+from tests.support.real_hosts.books import VERSION, Books
+from tests.support.real_hosts.fake_cluster import TARGET, create_fake_cluster
+from tests.support.real_hosts.foreign_files import ADD_FOREIGN_FILES, DATA, MOUNT_REPOSITORY, list_foreign_files
+from tests.support.real_hosts.installed_agent import InstalledAgent
+from tests.support.real_hosts.operators import Operator
+from tests.support.real_hosts.rack import Rack
+from tests.support.real_hosts.sweep import Sweep
+from tests.support.real_hosts.upgrades import log_in, nothing_left, versions_of
 
 # A rejection removes this setting. Without it, the next rejection would make fewer calls.
 _ADD_INITIAL_MASTERS = """

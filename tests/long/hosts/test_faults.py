@@ -1,6 +1,6 @@
 """What happens to hosts during an upgrade: a version that does not start, lost power and networks, and Puppet.
 
-The engines are small programs (`tests/hosts/fake_engine.py`), because none of these tests is about them.
+The engines are small programs (`tests/support/real_hosts/fake_engine.py`), because none of these tests is about them.
 """
 
 from __future__ import annotations
@@ -14,11 +14,11 @@ from pathlib import Path
 import pytest
 
 from shardlift.model import SubStep
-from tests.engine.crashing_serve import end_leases
-from tests.engine.server import Server
-from tests.hosts.books import HOSTS, Books
-from tests.hosts.upgrades import UPGRADE_S, adopt, ended, log_in, nothing_left, shown, versions_of
+from tests.support.engine.crashing_serve import end_leases
+from tests.support.engine.server import Server
 from tests.support.quick_start import command
+from tests.support.real_hosts.books import HOSTS, Books
+from tests.support.real_hosts.upgrades import UPGRADE_S, adopt, ended, log_in, nothing_left, shown, versions_of
 
 _HOUR_S = 3600
 _DROP_IN = "/etc/systemd/system/opensearch.service.d/only-old.conf"

@@ -7,11 +7,11 @@ import re
 import subprocess
 from pathlib import Path
 
-from tests.engine.secured import LOGIN
-from tests.hosts.books import VERSION
-from tests.hosts.fake_cluster import TARGET, create_fake_cluster
-from tests.hosts.rack import PROJECT, Rack
-from tests.hosts.upgrades import nothing_left, versions_of
+from tests.support.engine.secured import LOGIN
+from tests.support.real_hosts.books import VERSION
+from tests.support.real_hosts.fake_cluster import TARGET, create_fake_cluster
+from tests.support.real_hosts.rack import PROJECT, Rack
+from tests.support.real_hosts.upgrades import nothing_left, versions_of
 
 HOST = "h1"
 

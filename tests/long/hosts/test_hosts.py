@@ -5,9 +5,9 @@ from __future__ import annotations
 import httpx
 import pytest
 
-from tests.engine.secured import LOGIN
-from tests.hosts.books import HOSTS, Books
-from tests.hosts.rack import Rack
+from tests.support.engine.secured import LOGIN
+from tests.support.real_hosts.books import HOSTS, Books
+from tests.support.real_hosts.rack import Rack
 
 
 def test_operators_log_in_over_ssh_and_may_use_sudo(rack: Rack) -> None:

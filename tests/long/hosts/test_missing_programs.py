@@ -1,4 +1,4 @@
-"""A host without the programs of a task is found before a node stops. The engine is `tests/hosts/fake_engine.py`."""
+"""A host without the programs of a task is found before a node stops. The engine is `tests/support/real_hosts/fake_engine.py`."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.hosts.fake_cluster import TARGET, create_fake_cluster
-from tests.hosts.operators import operating
-from tests.hosts.packages import fakes
-from tests.hosts.rack import Rack, temporary_rack
-from tests.hosts.upgrades import start_times, versions_of
 from tests.support import needs
+from tests.support.real_hosts.fake_cluster import TARGET, create_fake_cluster
+from tests.support.real_hosts.operators import operating
+from tests.support.real_hosts.packages import fakes
+from tests.support.real_hosts.rack import Rack, temporary_rack
+from tests.support.real_hosts.upgrades import start_times, versions_of
 
 # The hosts cannot reach Debian, so the program goes into a repository on the host.
 _UNINSTALL_CPIO = """

@@ -10,13 +10,13 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import BestAvailableEncryption, load_pem_private_key, pkcs12
 
 from shardlift.model import SubStep
-from tests.engine.server import Server, probed
-from tests.hosts.archives import make_package_books
-from tests.hosts.books import HOSTS, SPARE, Books, clear_spare
-from tests.hosts.rack import Rack, address
-from tests.hosts.sameness import all_of, assert_same
-from tests.hosts.upgrades import adopt, ended, log_in, nothing_left, refused
+from tests.support.engine.server import Server, probed
 from tests.support.quick_start import command
+from tests.support.real_hosts.archives import make_package_books
+from tests.support.real_hosts.books import HOSTS, SPARE, Books, clear_spare
+from tests.support.real_hosts.rack import Rack, address
+from tests.support.real_hosts.sameness import all_of, assert_same
+from tests.support.real_hosts.upgrades import adopt, ended, log_in, nothing_left, refused
 
 _CERTS = "/etc/elasticsearch/certs"
 _SOURCE = "echo 'deb [trusted=yes] file:/srv/share/repo-elastic ./' | sudo tee /etc/apt/sources.list.d/elastic.list"

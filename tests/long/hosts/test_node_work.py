@@ -14,11 +14,11 @@ import pytest
 from huaweicloudsdkcore.auth.credentials import BasicCredentials
 from huaweicloudsdkcss.v1 import CssClient, UpdateAzByInstanceTypeReq, UpdateAzByInstanceTypeRequest
 
-from tests.engine.server import Server, probed
-from tests.hosts.books import HOSTS, SPARE, Books
-from tests.hosts.rack import Rack, address
-from tests.hosts.upgrades import adopt, ended, log_in, logs, nothing_left, renew
+from tests.support.engine.server import Server, probed
 from tests.support.quick_start import command
+from tests.support.real_hosts.books import HOSTS, SPARE, Books
+from tests.support.real_hosts.rack import Rack, address
+from tests.support.real_hosts.upgrades import adopt, ended, log_in, logs, nothing_left, renew
 
 # A new configuration: each node gets its zone.
 _ZONES = """#!/bin/sh

@@ -17,12 +17,12 @@ from huaweicloudsdkcss.v1 import (
     UpgradeDetailRequest,
 )
 
-from tests.hosts import archives
-from tests.hosts.books import HOSTS, SPARE, Books, create, install
-from tests.hosts.operators import operating
-from tests.hosts.rack import Rack, address
-from tests.hosts.upgrades import adopt, log_in, nothing_left, renew, start_times
 from tests.support.quick_start import command
+from tests.support.real_hosts import archives
+from tests.support.real_hosts.books import HOSTS, SPARE, Books, create, install
+from tests.support.real_hosts.operators import operating
+from tests.support.real_hosts.rack import Rack, address
+from tests.support.real_hosts.upgrades import adopt, log_in, nothing_left, renew, start_times
 
 _FLAG = "-Dlog4j2.formatMsgNoLookups=true"
 _LARGE_HEAP = "-Xms3g\n-Xmx3g\n-XX:TieredStopAtLevel=1\n"

@@ -6,12 +6,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.hosts.books import VERSION
-from tests.hosts.fake_cluster import TARGET, add_service_setting, create_fake_cluster
-from tests.hosts.operators import operating
-from tests.hosts.package_lock import LOCK_UNIT, install_lock_unit
-from tests.hosts.rack import Rack
-from tests.hosts.upgrades import node_ids, start_times, versions_of
+from tests.support.real_hosts.books import VERSION
+from tests.support.real_hosts.fake_cluster import TARGET, add_service_setting, create_fake_cluster
+from tests.support.real_hosts.operators import operating
+from tests.support.real_hosts.package_lock import LOCK_UNIT, install_lock_unit
+from tests.support.real_hosts.rack import Rack
+from tests.support.real_hosts.upgrades import node_ids, start_times, versions_of
 
 
 @pytest.mark.parametrize("kind", ["deb", "rpm"])

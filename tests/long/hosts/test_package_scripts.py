@@ -14,10 +14,17 @@ import pytest
 from shardlift.hosts.agent.systemd import HostAgent, JobState, program
 from shardlift.hosts.ssh.commands import SshHosts
 from shardlift.model import SshLogin
-from tests.hosts.early_packages import SECURITY_FILES, build_early_packages
-from tests.hosts.packages import ELASTICSEARCH_7, archive_name, elastic_7_debs, elastic_debs, elastic_rpms, fakes
-from tests.hosts.rack import Rack
-from tests.hosts.upgrades import REPLACED, UPGRADE_S
+from tests.support.real_hosts.early_packages import SECURITY_FILES, build_early_packages
+from tests.support.real_hosts.packages import (
+    ELASTICSEARCH_7,
+    archive_name,
+    elastic_7_debs,
+    elastic_debs,
+    elastic_rpms,
+    fakes,
+)
+from tests.support.real_hosts.rack import Rack
+from tests.support.real_hosts.upgrades import REPLACED, UPGRADE_S
 
 _KEY = "task-1"
 _HOME, _SECURITY = "/usr/share/opensearch", "/etc/opensearch/opensearch-security"

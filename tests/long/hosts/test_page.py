@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import BrowserContext, expect
 
-from tests.engine.secured import LOGIN
-from tests.hosts.books import HOSTS, Books
-from tests.hosts.upgrades import UPGRADE_S, log_in, nothing_left, versions_of
-from tests.real.site import approve_without_snapshot, browser, context, fact, press, running_site
+from tests.support.browser.site import approve_without_snapshot, browser, context, fact, press, running_site
+from tests.support.engine.secured import LOGIN
+from tests.support.real_hosts.books import HOSTS, Books
+from tests.support.real_hosts.upgrades import UPGRADE_S, log_in, nothing_left, versions_of
 
 __all__ = ["browser", "context"]
 

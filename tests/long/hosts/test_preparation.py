@@ -11,11 +11,11 @@ import pytest
 from huaweicloudsdkcore.auth.credentials import BasicCredentials
 from huaweicloudsdkcss import v1
 
-from tests.engine.secured import LOGIN
-from tests.engine.server import Server
-from tests.hosts.books import HOSTS, Books
-from tests.hosts.upgrades import adopt, ended, log_in, nothing_left, refused, versions_of
+from tests.support.engine.secured import LOGIN
+from tests.support.engine.server import Server
 from tests.support.quick_start import command
+from tests.support.real_hosts.books import HOSTS, Books
+from tests.support.real_hosts.upgrades import adopt, ended, log_in, nothing_left, refused, versions_of
 
 _TARGET = "opensearch:3.4.0"
 # Only the copy of a node has these Java options.

@@ -7,10 +7,10 @@ from dataclasses import replace
 from shardlift.model import PluginSeen, Version
 from shardlift.planning.advice.by_hand import before_downtime, upgrade_commands
 from shardlift.planning.advice.by_hand_back import rejection_instruction
-from tests.hosts.packages import fakes
-from tests.hosts.rack import Rack
 from tests.support.clusters.observations import member
 from tests.support.clusters.samples import make_image
+from tests.support.real_hosts.packages import fakes
+from tests.support.real_hosts.rack import Rack
 
 INSTALL = r"""
 set -e

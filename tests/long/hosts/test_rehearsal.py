@@ -13,11 +13,11 @@ import pytest
 from shardlift.hosts.agent.systemd import HostAgent
 from shardlift.hosts.ssh.commands import SshHosts
 from shardlift.model import Rehearsal, SshLogin
-from tests.hosts.books import Books
-from tests.hosts.rack import BACKUPS, Rack, address
-from tests.hosts.small import TARGETS, open_small_books
-from tests.hosts.upgrades import UPGRADE_S
 from tests.support.quick_start import Shardlift
+from tests.support.real_hosts.books import Books
+from tests.support.real_hosts.rack import BACKUPS, Rack, address
+from tests.support.real_hosts.small import TARGETS, open_small_books
+from tests.support.real_hosts.upgrades import UPGRADE_S
 
 SmallBooks = Callable[[str, int], Books]
 # Fields that the old version accepts, and what the new one says about them.

@@ -12,12 +12,13 @@ from typing import Any
 import pytest
 
 from shardlift.model import SubStep
-from tests.engine.server import Server, probed
-from tests.hosts.books import Books
-from tests.hosts.packages import OPENSEARCH_PLUGIN
-from tests.hosts.rack import address
-from tests.hosts.small import TARGETS
-from tests.hosts.upgrades import (
+from tests.support.engine.server import Server, probed
+from tests.support.quick_start import command
+from tests.support.real_hosts.books import Books
+from tests.support.real_hosts.packages import OPENSEARCH_PLUGIN
+from tests.support.real_hosts.rack import address
+from tests.support.real_hosts.small import TARGETS
+from tests.support.real_hosts.upgrades import (
     UPGRADE_S,
     RevivingServer,
     add_java_option,
@@ -30,7 +31,6 @@ from tests.hosts.upgrades import (
     shown,
     versions_of,
 )
-from tests.support.quick_start import command
 
 _FILES = "sudo sh -c 'cd /etc/{0} && sha256sum jvm.options log4j2.properties {0}.keystore'"
 _EXCLUSIONS = "/_cluster/voting_config_exclusions"

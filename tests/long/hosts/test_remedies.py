@@ -16,14 +16,14 @@ from shardlift.hosts.agent.systemd import AGENT
 from shardlift.model import Policy
 from shardlift.planning.advice.by_hand import restart_instruction
 from shardlift.watching.monitor import Reading
-from tests.hosts.books import SPARE, Books
-from tests.hosts.upgrades import adopt, log_in
 from tests.long.hosts.test_replacements import give_certificate, spare
 from tests.long.hosts.test_restarts import _PASSWORD
-from tests.remedies.reading import commands
 from tests.support.clusters.observations import NAMES, member
 from tests.support.clusters.samples import START
 from tests.support.quick_start import Shardlift, command
+from tests.support.real_hosts.books import SPARE, Books
+from tests.support.real_hosts.upgrades import adopt, log_in
+from tests.support.remedies.reading import commands
 from tests.unit.planning.test_products import OTHER, USUAL, nodes
 from tests.unit.planning.test_products import commands as commands_of_the_page
 from tests.unit.server.test_page_views import GREEN, ONE, TWO

@@ -7,15 +7,15 @@ from pathlib import Path
 
 import pytest
 
-from tests.hosts.books import VERSION, Books
-from tests.hosts.earlier_releases import EarlierRelease
-from tests.hosts.fake_cluster import KINDS, TARGET, add_fake_images, create_fake_cluster, replace_release
-from tests.hosts.fake_release import PLUGIN
-from tests.hosts.installed_agent import InstalledAgent
-from tests.hosts.operators import Operator, operating
-from tests.hosts.rack import Rack
-from tests.hosts.upgrades import log_in, nothing_left, start_times, versions_of
 from tests.support.quick_start import command
+from tests.support.real_hosts.books import VERSION, Books
+from tests.support.real_hosts.earlier_releases import EarlierRelease
+from tests.support.real_hosts.fake_cluster import KINDS, TARGET, add_fake_images, create_fake_cluster, replace_release
+from tests.support.real_hosts.fake_release import PLUGIN
+from tests.support.real_hosts.installed_agent import InstalledAgent
+from tests.support.real_hosts.operators import Operator, operating
+from tests.support.real_hosts.rack import Rack
+from tests.support.real_hosts.upgrades import log_in, nothing_left, start_times, versions_of
 
 _TO = ("books", "--to", f"opensearch:{TARGET}")
 _RESTART = ("restart", "books", "--downtime", "--watch")

@@ -10,14 +10,14 @@ from typing import Any
 import pytest
 
 from shardlift.model import SubStep
-from tests.engine.server import Server
-from tests.hosts.books import HOSTS, SPARE, Books
-from tests.hosts.company import OWN_FILES, TRAITS
-from tests.hosts.packages import fakes
-from tests.hosts.rack import address
-from tests.hosts.sameness import all_of, assert_same
-from tests.hosts.upgrades import RevivingServer, adopt, ended, log_in, nothing_left, shown, versions_of
+from tests.support.engine.server import Server
 from tests.support.quick_start import command
+from tests.support.real_hosts.books import HOSTS, SPARE, Books
+from tests.support.real_hosts.company import OWN_FILES, TRAITS
+from tests.support.real_hosts.packages import fakes
+from tests.support.real_hosts.rack import address
+from tests.support.real_hosts.sameness import all_of, assert_same
+from tests.support.real_hosts.upgrades import RevivingServer, adopt, ended, log_in, nothing_left, shown, versions_of
 
 _CERTS = "/etc/opensearch/certs"
 # The rehearsal runs no such commands, so it does not see that. Like a real node, it first writes the analyzer's state.

@@ -1,6 +1,6 @@
 """Rolling restarts of real hosts: a reboot, an operator's script, and what can go wrong with both.
 
-The engines are small programs (`tests/hosts/fake_engine.py`).
+The engines are small programs (`tests/support/real_hosts/fake_engine.py`).
 """
 
 from __future__ import annotations
@@ -13,10 +13,10 @@ from uuid import uuid4
 
 import pytest
 
-from tests.engine.server import Server
-from tests.hosts.books import HOSTS, Books
-from tests.hosts.upgrades import RevivingServer, adopt, ended, log_in, nothing_left, shown, versions_of
+from tests.support.engine.server import Server
 from tests.support.quick_start import Shardlift, command
+from tests.support.real_hosts.books import HOSTS, Books
+from tests.support.real_hosts.upgrades import RevivingServer, adopt, ended, log_in, nothing_left, shown, versions_of
 
 _BOOT = "cat /proc/sys/kernel/random/boot_id"
 _PATCH = """#!/bin/bash

@@ -15,12 +15,14 @@ import pytest
 
 from shardlift.engine.roles import way_back_role
 from shardlift.model import EngineKind, SubStep, TaskKind
-from tests.engine.secured import ADMIN, LOGIN
-from tests.engine.shelves import Shelves
-from tests.hosts.books import Books
-from tests.hosts.packages import OPENSEARCH_PLUGIN
-from tests.hosts.small import TARGETS
-from tests.hosts.upgrades import (
+from tests.support.engine.secured import ADMIN, LOGIN
+from tests.support.engine.shelves import Shelves
+from tests.support.fake_hosts.certificates import trusting
+from tests.support.quick_start import Shardlift, command
+from tests.support.real_hosts.books import Books
+from tests.support.real_hosts.packages import OPENSEARCH_PLUGIN
+from tests.support.real_hosts.small import TARGETS
+from tests.support.real_hosts.upgrades import (
     UPGRADE_S,
     RevivingServer,
     add_java_option,
@@ -31,8 +33,6 @@ from tests.hosts.upgrades import (
     plugins_of,
     use_rpm,
 )
-from tests.support.hosts.certificates import trusting
-from tests.support.quick_start import Shardlift, command
 
 SmallBooks = Callable[[str, int], Books]
 ROLLBACK = ("task", "rollback", "books", "--yes")

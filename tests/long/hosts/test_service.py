@@ -11,10 +11,10 @@ from typing import Any
 
 import pytest
 
-from tests.engine.secured import LOGIN
-from tests.hosts.books import HOSTS, Books
-from tests.hosts.fake_cluster import create_fake_cluster
-from tests.hosts.rack import PROJECT, Rack, address
+from tests.support.engine.secured import LOGIN
+from tests.support.real_hosts.books import HOSTS, Books
+from tests.support.real_hosts.fake_cluster import create_fake_cluster
+from tests.support.real_hosts.rack import PROJECT, Rack, address
 from tests.support.scripting_page import list_units
 
 HOST = "h1"

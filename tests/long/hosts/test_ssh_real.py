@@ -12,7 +12,7 @@ from shardlift.errors import DriverError
 from shardlift.hosts.protocol import Completed, Host, HostUnreachableError
 from shardlift.hosts.ssh.commands import SshHosts
 from shardlift.model import SshLogin
-from tests.hosts.rack import Rack
+from tests.support.real_hosts.rack import Rack
 
 TIME_S = 120.0
 Connect = Callable[..., Host]

@@ -1,4 +1,4 @@
-"""An upgrade and its rollback work on other systems than Debian 12. The engine is `tests/hosts/fake_engine.py`."""
+"""An upgrade and its rollback work on other systems than Debian 12. The engine is `tests/support/real_hosts/fake_engine.py`."""
 
 from __future__ import annotations
 
@@ -10,17 +10,17 @@ import pytest
 
 from shardlift.hosts.agent.compatibility import AGENT
 from shardlift.hosts.agent.systemd import program
-from tests.engine.secured import LOGIN
-from tests.hosts.fake_cluster import TARGET, add_fake_images
-from tests.hosts.operators import operating
-from tests.hosts.packages import fakes
-from tests.hosts.rack import Rack, temporary_rack
-from tests.hosts.systems import build_debian_13, build_uutils_system
-from tests.hosts.untidy import DATA, create_untidy_cluster
-from tests.hosts.upgrades import node_ids, versions_of
 from tests.real.hosts.test_recovery_contract import assert_recovered, record_hosts, use_new_version
 from tests.support import needs
+from tests.support.engine.secured import LOGIN
 from tests.support.quick_start import command
+from tests.support.real_hosts.fake_cluster import TARGET, add_fake_images
+from tests.support.real_hosts.operators import operating
+from tests.support.real_hosts.packages import fakes
+from tests.support.real_hosts.rack import Rack, temporary_rack
+from tests.support.real_hosts.systems import build_debian_13, build_uutils_system
+from tests.support.real_hosts.untidy import DATA, create_untidy_cluster
+from tests.support.real_hosts.upgrades import node_ids, versions_of
 
 # What these commands must print on each system.
 _SOFTWARE = {

@@ -9,7 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.hosts.archives import (
+from tests.support.quick_start import Shardlift, command
+from tests.support.real_hosts.archives import (
     TARGET,
     TARGET_ARCHIVE,
     VERSION,
@@ -17,11 +18,10 @@ from tests.hosts.archives import (
     make_package_books,
     open_archive_books,
 )
-from tests.hosts.books import HOSTS, Books
-from tests.hosts.packages import ELASTICSEARCH_PLUGIN
-from tests.hosts.rack import Rack
-from tests.hosts.upgrades import UPGRADE_S, adopt, log_in, plugins_of, upgraded, use_rpm, versions_of
-from tests.support.quick_start import Shardlift, command
+from tests.support.real_hosts.books import HOSTS, Books
+from tests.support.real_hosts.packages import ELASTICSEARCH_PLUGIN
+from tests.support.real_hosts.rack import Rack
+from tests.support.real_hosts.upgrades import UPGRADE_S, adopt, log_in, plugins_of, upgraded, use_rpm, versions_of
 
 
 async def test_one_cluster_has_hosts_with_rpm_and_with_deb(

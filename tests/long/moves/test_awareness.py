@@ -12,8 +12,8 @@ from shardlift.engine.rest import open_engine
 from shardlift.model import AWARE_OF, BALANCE, forced_setting
 from shardlift.model.requests import MigrateRequest
 from shardlift.planning.allocation.limits import zone_attribute
-from tests.engine.cluster import RealCluster, real_cluster
-from tests.engine.loaded_cluster import ess, loaded_cluster
+from tests.support.engine.cluster import RealCluster, real_cluster
+from tests.support.engine.loaded_cluster import ess, loaded_cluster
 
 pytestmark = pytest.mark.timeout(900)
 

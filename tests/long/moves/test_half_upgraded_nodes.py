@@ -26,9 +26,9 @@ from shardlift.images.catalogue import Catalogue
 from shardlift.images.store import ImageStore
 from shardlift.model import Image, Node, StepStatus, Strategy, Task, TaskStatus
 from shardlift.model.requests import UpgradeRequest
-from tests.engine import plugin
-from tests.engine.cluster import say
-from tests.engine.loaded_cluster import OLD, LoadedCluster, ess, loaded_cluster
+from tests.support.engine import plugin
+from tests.support.engine.cluster import say
+from tests.support.engine.loaded_cluster import OLD, LoadedCluster, ess, loaded_cluster
 
 pytestmark = pytest.mark.timeout(900)
 

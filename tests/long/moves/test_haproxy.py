@@ -22,9 +22,9 @@ from shardlift.load_balancers.haproxy import Haproxy
 from shardlift.model import Node, Strategy, TrafficHook
 from shardlift.model.hooks import HookKind
 from shardlift.model.requests import RestartRequest, UpgradeRequest
-from tests.engine.cluster import real_home, say
-from tests.engine.loaded_cluster import OLD, LoadedCluster, ess, loaded_cluster
 from tests.support.clusters.observations import CLUSTER
+from tests.support.engine.cluster import real_home, say
+from tests.support.engine.loaded_cluster import OLD, LoadedCluster, ess, loaded_cluster
 
 pytestmark = pytest.mark.timeout(900)
 

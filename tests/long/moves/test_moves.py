@@ -22,8 +22,8 @@ import pytest
 from shardlift.demo.client import Call
 from shardlift.model import InstanceType, Node, Strategy, Task, TaskKind
 from shardlift.model.requests import NodeGroup
-from tests.engine.cluster import say
-from tests.engine.loaded_cluster import AWARENESS, LoadedCluster, ess, loaded_cluster, upgrade
+from tests.support.engine.cluster import say
+from tests.support.engine.loaded_cluster import AWARENESS, LoadedCluster, ess, loaded_cluster, upgrade
 
 pytestmark = pytest.mark.timeout(900)
 

@@ -11,8 +11,8 @@ from shardlift.demo.load import load
 from shardlift.model import Gates, Strategy
 from shardlift.model.requests import UpgradeRequest
 from shardlift.planning.estimates.recovery_rate import RECOVERY_LIMIT, Load, judge_load
-from tests.engine.cluster import say
-from tests.engine.loaded_cluster import LoadedCluster, ess, loaded_cluster
+from tests.support.engine.cluster import say
+from tests.support.engine.loaded_cluster import LoadedCluster, ess, loaded_cluster
 
 pytestmark = pytest.mark.timeout(900)
 

@@ -15,8 +15,8 @@ import pytest
 
 from shardlift.hosts.local.this_machine import FolderAgent, ThisMachine
 from tests.flows.hosts.test_local_upgrade import KEY, edit, host
+from tests.support.fake_hosts.driver_fakes import FakeHost
 from tests.support.forked import exit_code, fork
-from tests.support.hosts.driver_fakes import FakeHost
 
 __all__ = ["host"]
 

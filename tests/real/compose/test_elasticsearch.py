@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from tests.compose import images
-from tests.compose.projects import NAME, Project
-from tests.compose.vendor_projects import EIGHT, SEVEN, assert_rehearsed, write_single_elasticsearch
+from tests.support.compose import images
+from tests.support.compose.projects import NAME, Project
+from tests.support.compose.vendor_projects import EIGHT, SEVEN, assert_rehearsed, write_single_elasticsearch
 
 
 def test_a_node_keeps_its_documents_and_loses_a_removed_setting(project: Project) -> None:

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from tests.compose.examples import NEW, OLD, SECRET, define_idle_service, start_opensearch
-from tests.compose.projects import NAME, Project
-from tests.compose.round_trip import upgrade_and_roll_back
-from tests.engine.application import Application
-from tests.engine.secured import LOGIN
+from tests.support.compose.examples import NEW, OLD, SECRET, define_idle_service, start_opensearch
+from tests.support.compose.projects import NAME, Project
+from tests.support.compose.round_trip import upgrade_and_roll_back
+from tests.support.engine.application import Application
+from tests.support.engine.secured import LOGIN
 
 
 def test_the_application_works_after_the_upgrade_and_the_rollback_of_an_unnamed_node_on_a_volume(

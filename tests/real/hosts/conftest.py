@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.hosts.books import HOSTS, INSTALL, Books, create, install
-from tests.hosts.fixtures import running_rack
-from tests.hosts.rack import Rack
+from tests.support.real_hosts.books import HOSTS, INSTALL, Books, create, install
+from tests.support.real_hosts.fixtures import running_rack
+from tests.support.real_hosts.rack import Rack
 
 CreateCluster = Callable[..., Books]
 

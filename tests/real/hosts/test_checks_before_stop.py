@@ -6,12 +6,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.hosts.books import VERSION, Books
-from tests.hosts.fake_cluster import TARGET, create_fake_cluster
-from tests.hosts.operators import operating
-from tests.hosts.package_lock import holding_lock
-from tests.hosts.rack import Rack
-from tests.hosts.upgrades import start_times, versions_of
+from tests.support.real_hosts.books import VERSION, Books
+from tests.support.real_hosts.fake_cluster import TARGET, create_fake_cluster
+from tests.support.real_hosts.operators import operating
+from tests.support.real_hosts.package_lock import holding_lock
+from tests.support.real_hosts.rack import Rack
+from tests.support.real_hosts.upgrades import start_times, versions_of
 
 _UPGRADE = ("upgrade", "books", "--to", TARGET, "--downtime", "--no-rehearse", "--watch")
 _ROLLBACK = ("task", "rollback", "books", "--yes", "--no-rehearse", "--watch")

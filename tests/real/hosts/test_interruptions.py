@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 from shardlift.model import SubStep
-from tests.hosts.fake_cluster import TARGET, create_fake_cluster
-from tests.hosts.interruptions import interrupt_and_finish
-from tests.hosts.rack import Rack
+from tests.support.real_hosts.fake_cluster import TARGET, create_fake_cluster
+from tests.support.real_hosts.interruptions import interrupt_and_finish
+from tests.support.real_hosts.rack import Rack
 
 
 def test_an_interrupted_upgrade_leaves_no_node_down_and_the_same_command_finishes_it(

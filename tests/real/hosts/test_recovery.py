@@ -10,24 +10,24 @@ from pathlib import Path
 import httpx
 import pytest
 
-from tests.engine.application import PRODUCTS
-from tests.engine.secured import ADMIN, LOGIN
-from tests.engine.shelves import Shelves
-from tests.hosts import full_cluster
-from tests.hosts.books import VERSION, Books
-from tests.hosts.file_system import list_differences, record_files
-from tests.hosts.full_cluster import (
+from tests.real.hosts.conftest import MINIMAL_HOST, CreateCluster
+from tests.support.engine.application import PRODUCTS
+from tests.support.engine.secured import ADMIN, LOGIN
+from tests.support.engine.shelves import Shelves
+from tests.support.fake_hosts.certificates import trusting
+from tests.support.real_hosts import full_cluster
+from tests.support.real_hosts.books import VERSION, Books
+from tests.support.real_hosts.file_system import list_differences, record_files
+from tests.support.real_hosts.full_cluster import (
     application_of,
     create_full_cluster,
     grant_printed_roles,
     register_repository,
     store_dropped_setting,
 )
-from tests.hosts.operators import operating
-from tests.hosts.rack import BACKUPS, Rack
-from tests.hosts.upgrades import REPLACED, node_ids, nothing_left, start_times, versions_of
-from tests.real.hosts.conftest import MINIMAL_HOST, CreateCluster
-from tests.support.hosts.certificates import trusting
+from tests.support.real_hosts.operators import operating
+from tests.support.real_hosts.rack import BACKUPS, Rack
+from tests.support.real_hosts.upgrades import REPLACED, node_ids, nothing_left, start_times, versions_of
 
 _TARGET = "3.4.0"
 _SETTINGS, _CERTIFICATE = "/etc/opensearch/opensearch.yml", "/etc/opensearch/certs/node"

@@ -1,6 +1,6 @@
 """Each recovery path restores each installation type, and changes nothing else on an untidy host.
 
-The hosts, package managers and systemd are real. The engine is `tests/hosts/fake_engine.py`.
+The hosts, package managers and systemd are real. The engine is `tests/support/real_hosts/fake_engine.py`.
 """
 
 from __future__ import annotations
@@ -10,13 +10,13 @@ from pathlib import Path
 
 import pytest
 
-from tests.hosts.books import VERSION, Books
-from tests.hosts.fake_cluster import KINDS, TARGET, add_fake_images, add_service_setting, break_version
-from tests.hosts.file_system import Files, list_differences, record_files
-from tests.hosts.operators import operating
-from tests.hosts.rack import Rack
-from tests.hosts.untidy import CONFIG, DATA, RENEW, RENEWED, create_untidy_cluster
-from tests.hosts.upgrades import REPLACED, node_ids, nothing_left, versions_of
+from tests.support.real_hosts.books import VERSION, Books
+from tests.support.real_hosts.fake_cluster import KINDS, TARGET, add_fake_images, add_service_setting, break_version
+from tests.support.real_hosts.file_system import Files, list_differences, record_files
+from tests.support.real_hosts.operators import operating
+from tests.support.real_hosts.rack import Rack
+from tests.support.real_hosts.untidy import CONFIG, DATA, RENEW, RENEWED, create_untidy_cluster
+from tests.support.real_hosts.upgrades import REPLACED, node_ids, nothing_left, versions_of
 
 pytestmark = pytest.mark.parametrize("kind", KINDS)
 

@@ -6,11 +6,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.hosts.books import VERSION
-from tests.hosts.fake_cluster import TARGET, replace_release
-from tests.hosts.operators import operating
-from tests.hosts.upgrades import start_times, versions_of
 from tests.real.hosts.conftest import CreateCluster
+from tests.support.real_hosts.books import VERSION
+from tests.support.real_hosts.fake_cluster import TARGET, replace_release
+from tests.support.real_hosts.operators import operating
+from tests.support.real_hosts.upgrades import start_times, versions_of
 
 _UPGRADE = ("upgrade", "books", "--to", TARGET, "--downtime", "--watch")
 

@@ -9,11 +9,11 @@ import pytest
 
 from shardlift.engine.roles import role_of
 from shardlift.model import EngineKind
-from tests.hosts import shop
-from tests.hosts.books import HOSTS, Books
-from tests.hosts.packages import OPENSEARCH_PLUGIN
-from tests.hosts.upgrades import add_plugin, adopt, log_in, plugins_of, upgraded
 from tests.real.hosts.conftest import CreateCluster
+from tests.support.real_hosts import shop
+from tests.support.real_hosts.books import HOSTS, Books
+from tests.support.real_hosts.packages import OPENSEARCH_PLUGIN
+from tests.support.real_hosts.upgrades import add_plugin, adopt, log_in, plugins_of, upgraded
 
 
 def compare_first(books: Books, home: Path, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -7,8 +7,8 @@ from pathlib import Path
 
 from playwright.sync_api import Browser, BrowserContext, Page, expect
 
-from tests.real.gallery import Gallery, closed_window, node, until
-from tests.real.site import Site, approve_without_snapshot, fact, press
+from tests.support.browser.gallery import Gallery, closed_window, node, until
+from tests.support.browser.site import Site, approve_without_snapshot, fact, press
 from tests.support.clusters.rest_cluster import Member, RestCluster, serving
 
 

@@ -7,8 +7,8 @@ import re
 from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import Browser, Page, expect
 
-from tests.real.gallery import Gallery
-from tests.real.site import Site, fact
+from tests.support.browser.gallery import Gallery
+from tests.support.browser.site import Site, fact
 
 # The headline of each state, and whether a person must act.
 STATES = {

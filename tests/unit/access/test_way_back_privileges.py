@@ -9,7 +9,7 @@ import pytest
 from shardlift.engine.calls import Call
 from shardlift.model import EngineKind, PluginSeen, RepositorySeen
 from shardlift.work.checking.observation import with_privileges
-from tests.answers.stage import replayed
+from tests.support.answers.stage import replayed
 from tests.support.clusters.observations import NAMES, member, seen
 
 SECURED = replace(member(NAMES[0]), plugins=(PluginSeen("opensearch-security", "2.19.4.0"),))

@@ -36,7 +36,7 @@ from tests.support.api.api_client import HandClock, open_api
 from tests.support.api.api_world import make_world
 from tests.support.clusters.observations import CLUSTER, NEW
 from tests.support.clusters.samples import make_task
-from tests.support.hosts.certificates import Authority
+from tests.support.fake_hosts.certificates import Authority
 from tests.support.web_receiver import Receiver, receiving, running
 
 pytestmark = pytest.mark.databases

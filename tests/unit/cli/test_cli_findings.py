@@ -11,8 +11,8 @@ from shardlift.cli.display.layout import Sheet
 from shardlift.cli.display.output import stdout
 from shardlift.model import Finding
 from shardlift.summary.of_check import to_know, verdict
-from tests.remedies.reading import commands, ways
 from tests.support.clusters.samples import IMAGE, make_cluster
+from tests.support.remedies.reading import commands, ways
 
 
 def print_findings(findings) -> None:

@@ -16,7 +16,7 @@ from shardlift.images.extras import Extra, Extras, read_extra
 from shardlift.model import Installed, PluginSeen
 from shardlift.releases.built_in import is_built_in
 from tests.support.clusters.observations import CLUSTER, NEW
-from tests.support.hosts.fake_agent import remote
+from tests.support.fake_hosts.fake_agent import remote
 
 PROGRAM = 0o100755 << 16
 PACKAGES = {"deb": b"!<arch>\ndebian-binary   1700000000  0 ", "rpm": b"\xed\xab\xee\xdb\x03\x00\x00\x00"}

@@ -28,7 +28,7 @@ from shardlift.service.home.profile import first_project, read_credentials, writ
 from shardlift.system.start_mark import start_mark
 from tests.support import needs
 from tests.support.clusters.samples import Raises
-from tests.support.hosts.driver_fakes import make_archive
+from tests.support.fake_hosts.driver_fakes import make_archive
 
 _HOME_MODE = 0o711 if os.geteuid() == 0 else 0o700
 Shardlift = Callable[..., tuple[int, str, str]]

@@ -1,4 +1,4 @@
-"""Each call and each parser of `engine/` meets answers that real nodes gave. The assertions are in tests/answers.
+"""Each call and each parser of `engine/` meets answers that real nodes gave. The assertions are in tests/support/answers.
 
 What cannot run in the test archives is listed here, with the class of the engine's source that writes the answer.
 test_answers_of_classes.py has such answers.
@@ -14,11 +14,11 @@ import pytest
 
 from shardlift.engine.calls import Call
 from shardlift.model import EngineKind
-from tests.answers import code
-from tests.answers.recording import ADMIN, DATA, FOLDER, HOW, exchanges, facts_of, references
-from tests.answers.roles import BEYOND, refusals
-from tests.answers.scenes import SCENES
-from tests.answers.stage import replayed
+from tests.support.answers import code
+from tests.support.answers.recording import ADMIN, DATA, FOLDER, HOW, exchanges, facts_of, references
+from tests.support.answers.roles import BEYOND, refusals
+from tests.support.answers.scenes import SCENES
+from tests.support.answers.stage import replayed
 
 ES, OS = EngineKind.ELASTICSEARCH, EngineKind.OPENSEARCH
 # No build of ISM is available. test_restore_lifecycle.py has responses as these classes write them.
@@ -120,7 +120,7 @@ async def test_each_call_and_each_parser_has_real_answers_and_each_call_a_role(e
     theirs = ONLY[OS if engine is ES else ES]
     unmet = (calls | code.parsers().keys()) - met.names - theirs
     listed = set(CLASSES if engine is ES else ISM_CLASSES)
-    assert unmet <= listed, f"let a scene in tests/answers use them, and {HOW}; or name their class in CLASSES"
+    assert unmet <= listed, f"let a scene in tests/support/answers use them, and {HOW}; or name their class in CLASSES"
     assert (listed | theirs) & met.names == set(), "these have real answers now"
     beyond = set().union(*BEYOND.values())
     without_role = (calls & met.names) - met.by_role - beyond - UNSECURED

@@ -10,7 +10,7 @@ import pytest
 from shardlift.engine import calls, parse, readiness, snapshots
 from shardlift.engine.rest import RestEngine
 from shardlift.model.backups import Mount
-from tests.answers.recording import UPGRADER, Exchange, Player, answer_to, facts_of, request_of
+from tests.support.answers.recording import UPGRADER, Exchange, Player, answer_to, facts_of, request_of
 from tests.support.clusters.rest_cluster import filtered
 
 ES_7, ES_8, ES_9 = "elasticsearch:7.17.29", "elasticsearch:8.19.21", "elasticsearch:9.2.4"

@@ -29,7 +29,7 @@ from tests.support.clusters.engine_servers import (
     listening,
     unused_url,
 )
-from tests.support.hosts.certificates import NOW, Authority, trusting
+from tests.support.fake_hosts.certificates import NOW, Authority, trusting
 
 OK = Reply(200, {"ok": True})
 GET = Call("GET", "/thing")

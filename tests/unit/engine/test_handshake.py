@@ -10,7 +10,7 @@ import pytest
 
 from shardlift.engine.handshake import served_until
 from tests.support.clusters.engine_servers import FakeNode, Reply, always, listening, unused_url
-from tests.support.hosts.certificates import NOW, Authority, trusting
+from tests.support.fake_hosts.certificates import NOW, Authority, trusting
 
 
 @pytest.mark.parametrize("hours", [2, -2])

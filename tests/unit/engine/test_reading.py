@@ -25,7 +25,7 @@ from shardlift.errors import UsageError
 from shardlift.model import Access
 from shardlift.system.pem import pem_of
 from shardlift.system.tls import check_files, server_context
-from tests.support.hosts.certificates import NOW, Authority
+from tests.support.fake_hosts.certificates import NOW, Authority
 
 PASSWORD = "geheim-ü"
 ENCODED = base64.b64encode(b"id1:key1").decode()

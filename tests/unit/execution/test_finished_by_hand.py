@@ -14,7 +14,7 @@ from shardlift.hosts.protocol import Completed
 from shardlift.model import Installed, NewHost, NodePlan, NodeSeen, PluginSeen, Policy, StepRow, StepStatus, SubStep
 from shardlift.store.journal import Control
 from tests.support.clusters.observations import CLUSTER, NEW, member
-from tests.support.hosts.fake_agent import remote
+from tests.support.fake_hosts.fake_agent import remote
 
 NODE = replace(CLUSTER.nodes[0], image_id="opensearch:2.19.4")
 TARGET = str(NEW.version)

@@ -21,7 +21,7 @@ from shardlift.hosts.agent.last_start import explain_copy, explain_unit_start
 from shardlift.hosts.agent.node import Answer
 from shardlift.hosts.agent.systemd import HostAgent
 from shardlift.hosts.protocol import Completed
-from tests.support.hosts.agent_shell import agent_shell
+from tests.support.fake_hosts.agent_shell import agent_shell
 
 PASSWORD = "hunter2secret"  # in the line that opensearch-yaml fails on
 CAUSES = {

@@ -16,8 +16,8 @@ from shardlift.model.host_programs import PROGRAMS, MissingPrograms
 from shardlift.planning.rules.lists import check_hosts
 from shardlift.text.remedy import get_commands
 from tests.support.clusters.observations import CLUSTER, HOST, NAMES, rule_input
-from tests.support.hosts.fake_agent import remote
-from tests.support.hosts.shell_commands import list_programs
+from tests.support.fake_hosts.fake_agent import remote
+from tests.support.fake_hosts.shell_commands import list_programs
 
 _COREUTILS = """basename cat chcon chgrp chmod chown comm cp cut date dd df dirname du env head id install ln ls md5sum
     mkdir mktemp mv nohup numfmt od paste readlink rm rmdir sha256sum sleep sort stat sync tail tee timeout touch tr

@@ -14,7 +14,7 @@ from shardlift.config.settings import Settings
 from shardlift.errors import DriverError, UsageError
 from shardlift.hosts.local.jvm import Jvm, choose, feature_of, find, java_for, probe, reachable
 from shardlift.hosts.local.users import NodeUser, node_user
-from tests.support.hosts.driver_fakes import make_java, open_home
+from tests.support.fake_hosts.driver_fakes import make_java, open_home
 
 
 @dataclass(frozen=True)

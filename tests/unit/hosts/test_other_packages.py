@@ -12,7 +12,7 @@ from shardlift.model import Installed, PluginSeen, TaskKind
 from shardlift.model.host_report import PasswordSource
 from shardlift.planning.rules.lists import check_plan
 from tests.support.clusters.observations import CLUSTER, HOST, NAMES, NEW, OLD, rule_input
-from tests.support.hosts.fake_agent import remote
+from tests.support.fake_hosts.fake_agent import remote
 
 VIRTUAL_TIME = True
 

@@ -1,4 +1,4 @@
-"""What Shardlift asks of a rehearsal, and what it makes of the result. `tests/hosts/` has real ones."""
+"""What Shardlift asks of a rehearsal, and what it makes of the result. `tests/support/real_hosts/` has real ones."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import pytest
 from shardlift.errors import DriverError
 from shardlift.model import Installed, Rehearsal
 from tests.support.clusters.observations import CLUSTER, HOST, NEW
-from tests.support.hosts.fake_agent import remote
+from tests.support.fake_hosts.fake_agent import remote
 
 NODE = replace(CLUSTER.nodes[0], image_id="opensearch:2.19.4")  # like any node that Shardlift has adopted
 TARGET_INSTALLED = replace(HOST, installed=Installed("deb", "opensearch", str(NEW.version), "installed"))

@@ -20,8 +20,8 @@ from shardlift.images.catalogue import Catalogue
 from shardlift.images.store import ImageStore
 from shardlift.model import Access, ForcedZones, Installed, NewHost, Rehearsal
 from tests.support.clusters.observations import CLUSTER
-from tests.support.hosts.certificates import NOW, Authority
-from tests.support.hosts.fake_agent import FakeAgent
+from tests.support.fake_hosts.certificates import NOW, Authority
+from tests.support.fake_hosts.fake_agent import FakeAgent
 
 NODES = tuple(
     replace(node, name=f"n{at}", address=f"10.0.0.{at}", zone="aab"[at - 1], image_id="opensearch:2.19.4")

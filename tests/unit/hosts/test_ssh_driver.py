@@ -13,7 +13,7 @@ from shardlift.hosts.agent.systemd import HostAgent, Installation, JobState, dig
 from shardlift.hosts.protocol import CannotRevertError, Completed, HostUnreachableError, ProcessSeen
 from shardlift.model import Installed, Rehearsal
 from tests.support.clusters.observations import CLUSTER, NEW
-from tests.support.hosts.fake_agent import FakeAgent, remote
+from tests.support.fake_hosts.fake_agent import FakeAgent, remote
 
 VIRTUAL_TIME = True
 

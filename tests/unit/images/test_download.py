@@ -10,9 +10,9 @@ import pytest
 
 from shardlift.errors import DriverError
 from shardlift.images.store import ImageStore
+from tests.support.fake_hosts.certificates import Authority
+from tests.support.fake_hosts.driver_fakes import make_archive, make_image
 from tests.support.file_server import FileServer
-from tests.support.hosts.certificates import Authority
-from tests.support.hosts.driver_fakes import make_archive, make_image
 
 
 def test_a_download_accepts_the_authority_of_a_company(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -18,7 +18,7 @@ from shardlift.errors import DriverError, UsageError
 from shardlift.images.catalogue import Catalogue
 from shardlift.images.store import ImageStore
 from shardlift.simulator.clusters import SimulatedClusters
-from tests.support.hosts.driver_fakes import make_archive, make_image
+from tests.support.fake_hosts.driver_fakes import make_archive, make_image
 
 _CORE = "e/lib/opensearch-core-2.19.4.jar"
 _MIB = 1024**2

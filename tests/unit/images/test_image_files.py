@@ -10,7 +10,7 @@ import pytest
 from shardlift.errors import DriverError, NotFoundError, UsageError
 from shardlift.images.catalogue import Catalogue
 from shardlift.images.extras import read_extra
-from tests.support.hosts.driver_fakes import make_archive
+from tests.support.fake_hosts.driver_fakes import make_archive
 
 SHA = "1f" * 32
 USUAL = f"""engine = "opensearch"

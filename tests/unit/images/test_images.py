@@ -24,8 +24,8 @@ from shardlift.images.releases import newer_releases
 from shardlift.images.store import ImageStore
 from shardlift.model import EngineKind, Image, Version
 from shardlift.releases.java import java_range
+from tests.support.fake_hosts.driver_fakes import RUNS, make_archive, make_image
 from tests.support.file_server import FileServer
-from tests.support.hosts.driver_fakes import RUNS, make_archive, make_image
 
 SHIPPED = 21
 

@@ -18,7 +18,6 @@ from shardlift.planning.advice.remedies import remedy
 from shardlift.planning.plan.dry_run import plan_and_forecast
 from shardlift.planning.rules.lists import check_node
 from shardlift.planning.rules.rule_input import RuleInput
-from tests.remedies.reading import Ask, Way, commands, ways
 from tests.support.clusters.observations import (
     AWARENESS,
     CLUSTER,
@@ -31,6 +30,7 @@ from tests.support.clusters.observations import (
     to_elasticsearch_9,
     with_roles,
 )
+from tests.support.remedies.reading import Ask, Way, commands, ways
 from tests.unit.planning.test_rules import BLOCKS, BLOCKS_ORDER, WARNS
 
 TASKS: dict[str, tuple[str, dict[str, object]]] = {

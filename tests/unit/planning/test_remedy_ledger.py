@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
-from tests.remedies import sources
-from tests.remedies.cases import CASES
-from tests.remedies.ledger import LEDGER, Tried
-from tests.remedies.reading import ways
+from tests.support.remedies import sources
+from tests.support.remedies.cases import CASES
+from tests.support.remedies.ledger import LEDGER, Tried
+from tests.support.remedies.reading import ways
 from tests.unit.project.test_tools import load_tool
 
 TESTS = Path(__file__).parents[2]
@@ -20,7 +20,7 @@ TESTS = Path(__file__).parents[2]
 
 def test_the_ledger_has_each_request_and_command_that_the_source_prints() -> None:
     assert {name: entry.count for name, entry in LEDGER.items()} == sources.changes(), (
-        "carry out the new remedy in a test, such as a case of tests/remedies/cases.py, and list it in ledger.py"
+        "carry out the new remedy in a test, such as a case of tests/support/remedies/cases.py, and list it in ledger.py"
     )
 
 

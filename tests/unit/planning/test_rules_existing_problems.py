@@ -9,8 +9,8 @@ import pytest
 from shardlift.model import ClusterSettings, Severity, TaskKind
 from shardlift.planning.rules.lists import check_node, check_plan
 from shardlift.planning.rules.rule_input import RuleInput
-from tests.remedies.reading import ways
 from tests.support.clusters.observations import CLUSTER, NAMES, OLD, copy, index, member, with_downtime
+from tests.support.remedies.reading import ways
 
 WARN = Severity.WARN
 PER_NODE, PER_CLUSTER = "cluster.max_shards_per_node", "cluster.routing.allocation.total_shards_limit"

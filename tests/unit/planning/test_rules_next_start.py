@@ -16,7 +16,7 @@ from shardlift.model.host_report import PasswordSource
 from shardlift.model.requests import Intent
 from shardlift.planning.rules.lists import check_plan
 from tests.support.clusters.observations import CLUSTER, HOST, NAMES, NEW, rule_input
-from tests.support.hosts.fake_agent import remote
+from tests.support.fake_hosts.fake_agent import remote
 
 BLOCK, WARN = Severity.BLOCK, Severity.WARN
 IN_UNIT = PasswordSource("unit", "/etc/secret", certain=True)

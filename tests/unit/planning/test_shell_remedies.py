@@ -20,9 +20,9 @@ from shardlift.model.values.addresses import fingerprint
 from shardlift.store.encryption import Encryption
 from shardlift.system.pem import pem_of
 from shardlift.system.tls import TlsFiles, check_files
-from tests.remedies.reading import commands
 from tests.support import needs
-from tests.support.hosts.certificates import Authority
+from tests.support.fake_hosts.certificates import Authority
+from tests.support.remedies.reading import commands
 
 
 @pytest.fixture

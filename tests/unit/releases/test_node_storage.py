@@ -8,7 +8,7 @@ from shardlift.engine.readiness import HOSTS, read_readiness
 from shardlift.errors import EngineError
 from shardlift.hosts.ssh.rehearsal import UnitRehearser
 from tests.support.clusters.observations import NAMES, rule_input
-from tests.support.hosts.fake_agent import FakeAgent
+from tests.support.fake_hosts.fake_agent import FakeAgent
 
 CACHE = "xpack.searchable.snapshot.shared_cache.size"
 

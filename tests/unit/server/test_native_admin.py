@@ -17,7 +17,7 @@ from shardlift.model.requests import Credentials
 from shardlift.service.home.profile import first_project, read_credentials
 from shardlift.store import schema
 from tests.support.api.api_client import BASE, ApiClient, assert_error, open_api
-from tests.support.hosts.driver_fakes import make_archive
+from tests.support.fake_hosts.driver_fakes import make_archive
 
 ADMINISTRATORS = [
     ("GET", "/projects"),

@@ -15,7 +15,7 @@ from shardlift.cli.display.layout import Sheet
 from shardlift.hosts.activity import Activities
 from shardlift.model import Installed, Rehearsal
 from tests.support.clusters.observations import CLUSTER, HOST, NEW
-from tests.support.hosts.fake_agent import remote
+from tests.support.fake_hosts.fake_agent import remote
 from tests.support.terminal import logged
 
 NODE = replace(CLUSTER.nodes[0], image_id="opensearch:2.19.4")

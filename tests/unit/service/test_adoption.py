@@ -18,11 +18,11 @@ from shardlift.server.backends import open_home_service
 from shardlift.store.encryption import Encryption
 from shardlift.store.hooks import access_of, seal_access
 from shardlift.store.journal import Journal
-from tests.remedies.reading import commands
 from tests.support.clusters.adopted_nodes import NAMES, FakeCluster, start
 from tests.support.clusters.engine_servers import unused_url
 from tests.support.clusters.rest_cluster import Member, RestCluster, serving
 from tests.support.clusters.samples import make_image, make_task
+from tests.support.remedies.reading import commands
 
 Command = Callable[..., tuple[int, Any, str]]
 

@@ -1,0 +1,167 @@
+"""Scenes about the rebuilding of indices."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+import pytest
+
+from shardlift.engine import calls, parse
+from shardlift.errors import EngineError
+from shardlift.model import WRITE_BLOCK, EngineKind, IndexBody
+from shardlift.model.read_filters import FilterKind, ReadFilter, ReadFilters
+from tests.support.answers.recording import ADMIN, READER
+from tests.support.answers.stage import Stage
+
+_MAPPINGS = {"_meta": {"shardlift": {"rebuilds": "books"}}, "properties": {"page": {"type": "long"}}}
+NEW = IndexBody("rebuilt-1-books", {"index.number_of_shards": "1", "index.number_of_replicas": "0"}, _MAPPINGS)
+
+
+async def scene_rebuild(stage: Stage) -> None:
+    """An index is copied, and the copy takes its place. Without the module `reindex`, Shardlift copies itself."""
+    if not stage.facts.since("7.0.0"):  # Shardlift rebuilds no index there
+        return
+    indices = stage.admin.indices
+    await stage.index("books", {}, pages=1, aliases={"shelf": {}})
+    await stage.do("PUT books/_doc/routed?routing=r&refresh=true", {"page": 9})
+    old = await indices.read("books")
+    assert old is not None
+    assert (old.settings["index.number_of_shards"], old.aliases, old.data_stream) == ("1", {"shelf": {}}, None)
+    assert old.mappings == {"properties": {"page": {"type": "long"}}}
+    assert (await indices.read("shelf"), await indices.read("nothing"), await indices.marked()) == (None, None, ())
+    await indices.create(NEW)
+    await indices.create(NEW)
+    assert [(one.name, one.mappings["_meta"]) for one in await indices.marked()] == [(NEW.name, _MAPPINGS["_meta"])]
+    await indices.block_writes("books")
+    await indices.block_writes("books")
+    task = await indices.begin_reindex("books", NEW.name, 10_000)
+    if stage.facts.reindex:
+        await stage.until(f"_tasks/{task}", lambda found: found["completed"])
+    while (state := await indices.reindex_task(task)).running:  # noqa: ASYNC110  (there is no event)
+        await asyncio.sleep(0.01)
+    assert (state.copied, state.total, state.failure) == (11, 11, "")
+    assert await indices.count(NEW.name) == 11
+    await indices.put_settings("books", {WRITE_BLOCK: None})
+    await indices.replace("books", NEW.name, {"books": {}, "shelf": {}})
+    assert (await indices.read("books"), await indices.count("shelf")) == (None, 11)
+    await indices.delete(NEW.name)
+    await indices.delete(NEW.name)
+
+
+async def scene_read_filters(stage: Stage) -> None:
+    """Shard statistics count nested documents. Only OpenSearch's security plugin has filters without a license."""
+    indices = stage.admin.indices
+    assert await indices.read_filters() == ReadFilters()
+    if not stage.facts.since("7.0.0"):
+        return
+    await stage.index("books", {"number_of_shards": 2}, mappings={"properties": {"notes": {"type": "nested"}}})
+    assert not await indices.has_only_empty_documents("books")
+    await stage.do("PUT books/_doc/1?refresh=true", {})
+    assert await indices.has_only_empty_documents("books")
+    await stage.do("PUT books/_doc/2?refresh=true", {"notes": [{"page": 1}, {"page": 2}]})
+    assert not await indices.has_only_empty_documents("books")
+    assert (await indices.count("books"), await indices.count_stored("books", 2)) == (2, 4)
+    with pytest.raises(EngineError, match="2 of 3 primaries"):
+        await indices.count_stored("books", 3)
+    if not stage.facts.secured:
+        return
+    found = await stage.comparer.indices.read_filters()
+    if stage.facts.engine is EngineKind.ELASTICSEARCH:
+        assert found == ReadFilters()
+        return
+    assert (found.known, found.unreadable_roles, bool(found.unknown)) == ((), ("compare", "shardlift"), True)
+    api, patterns = "_plugins/_security/api", ["bo*"]
+    filters = {"dls": '{"match_none": {}}', "fls": ["~title"], "masked_fields": ["author"]}
+    await stage.do(f"PUT {api}/roles/filtered", {"index_permissions": [{"index_patterns": patterns, **filters}]})
+    await stage.do(f"PUT {api}/rolesmapping/filtered", {"users": ["admin"]})
+    assert await indices.read_filters() == ReadFilters(
+        tuple(ReadFilter(kind, ("bo*",), "filtered") for kind in FilterKind)
+    )
+    assert (await indices.count("books"), await indices.count_stored("books", 2)) == (0, 4)
+    await stage.do(f"DELETE {api}/rolesmapping/filtered")
+    await stage.do(f"DELETE {api}/roles/filtered")
+
+
+def _created(found: Any) -> int:
+    return sum(one["status"]["created"] for one in found["tasks"])
+
+
+async def scene_running_task(stage: Stage) -> None:
+    """A slow reindex is found and cancelled, another one fails, and a third one is unknown."""
+    if not stage.facts.reindex:
+        return
+    indices = stage.admin.indices
+    await stage.index("books", {"number_of_shards": 2})
+    await stage.do("POST books/_bulk?refresh=true", '{"index":{}}\n{"page":1}\n' * 3000)
+    await indices.create(NEW)
+    task = await indices.begin_reindex("books", NEW.name, 1)
+    await stage.until("_tasks?actions=*reindex&group_by=none", lambda found: len(found["tasks"]) == 3)
+    assert (await indices.find_reindex(NEW.name), await indices.find_reindex("other")) == (task, None)
+    work = parse.running_work(await stage.transports[READER].ask(calls.RUNNING_WORK))
+    assert work == (f"indices:data/write/reindex (task {task})",)
+    await stage.until("_tasks?actions=*reindex&group_by=none&detailed=true", lambda found: _created(found) == 2000)
+    state = await indices.reindex_task(task)
+    assert (state.running, state.copied, state.total) == (True, 2000, 3000)
+    await indices.rethrottle(task, 2)
+    await indices.cancel_reindex(task)
+    await stage.until(f"_tasks/{task}", lambda found: found["completed"])
+    assert not (await indices.reindex_task(task)).running
+
+    await stage.index("words", {})
+    await stage.do("PUT words/_doc/1?refresh=true", {"page": "no number"})
+    for old, says in (
+        ("words", "mapper_parsing_exception: failed to parse field [page]"),
+        ("nothing", "no such index"),
+    ):
+        task = await indices.begin_reindex(old, NEW.name, 1000)
+        await stage.until(f"_tasks/{task}", lambda found: found["completed"])
+        assert says in (await indices.reindex_task(task)).failure
+    assert (await indices.reindex_task(f"{task.partition(':')[0]}:99999999")).failure == "the engine has lost the task"
+
+
+async def scene_refused_document(stage: Stage) -> None:
+    """Shardlift copies a document itself, and the new index refuses it."""
+    if stage.facts.reindex or not stage.facts.since("7.0.0"):
+        return
+    indices = stage.admin.indices
+    await stage.index("words", {})
+    await stage.do("PUT words/_doc/1?refresh=true", {"page": "no number"})
+    await indices.create(NEW)
+    task = await indices.begin_reindex("words", NEW.name, 1000)
+    while (state := await indices.reindex_task(task)).running:  # noqa: ASYNC110  (there is no event)
+        await asyncio.sleep(0.01)
+    assert state.failure.startswith(f"{NEW.name} rejected the document 1: ")
+    assert "failed to parse field [page]" in state.failure
+
+
+async def scene_write_under_way(stage: Stage) -> None:
+    await stage.index("lonely", {"number_of_replicas": 2})
+    await stage.begin("PUT lonely/_doc/1?wait_for_active_shards=all&timeout=2m", {})
+    await stage.until("_tasks?actions=*bulk[s]*", lambda found: found["nodes"])
+    tasks = await stage.transports[ADMIN].ask(calls.WRITE_TASKS)
+    assert parse.writes_to(tasks, "lonely")
+    assert parse.writes_to(tasks, "other") == set()
+
+
+async def scene_rollover(stage: Stage) -> None:
+    """An alias rolls over, and a data stream. The test archives of Elasticsearch have no data streams."""
+    if not stage.facts.since("7.0.0"):
+        return
+    indices = stage.admin.indices
+    await stage.index("logs-000001", {}, aliases={"logs": {"is_write_index": True}})
+    assert await indices.rolled_over_ms("logs-000001") is None
+    await indices.rollover("logs", "logs-000001")
+    assert (await indices.rolled_over_ms("logs-000001") or 0) > 1.7e12
+    if not stage.facts.since(None):
+        return
+    await stage.do("PUT _index_template/events", {"index_patterns": ["events"], "data_stream": {}})
+    await stage.do("PUT _data_stream/events")
+    first = await indices.write_index("events")
+    await indices.rollover("events", first)
+    assert (first, await indices.write_index("events")) == (".ds-events-000001", ".ds-events-000002")
+    body = await indices.read(first)
+    assert body is not None
+    assert body.data_stream == "events"
+    with pytest.raises(EngineError):  # only Elasticsearch can exchange the indices of a data stream
+        await indices.replace_in_stream("events", first, "logs-000001")

@@ -1,0 +1,30 @@
+"""Scenes bring a cluster into a state, use Shardlift's client, and assert what it reads.
+
+The same code runs on real nodes, where it is recorded, and in `make test` on the recorded answers. Use the weakest
+login with which Shardlift makes the call: `reader` for `check URL`, `upgrader` for tasks, `restorer` for the ways
+back, `manager` for the role shardlift_restore, `comparer` for samples, else `admin`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterable
+
+from tests.support.answers import cluster_scenes, index_scenes, restore_scenes, sample_scenes, snapshot_scenes
+from tests.support.answers.recording import Exchange
+from tests.support.answers.stage import Running, Stage, live
+
+SCENES: dict[str, Callable[[Stage], Awaitable[None]]] = {
+    name.removeprefix("scene_"): scene
+    for module in (cluster_scenes, index_scenes, snapshot_scenes, restore_scenes, sample_scenes)
+    for name, scene in vars(module).items()
+    if name.startswith("scene_")
+}
+
+
+async def play_all(cluster: Running, names: Iterable[str] = SCENES) -> dict[str, list[Exchange]]:
+    """Play each scene on real nodes. Return the exchanges of those that have any."""
+    found: dict[str, list[Exchange]] = {name: [] for name in names}
+    for name, exchanges in found.items():
+        async with live(cluster, exchanges) as stage:
+            await SCENES[name](stage)
+    return {name: exchanges for name, exchanges in found.items() if exchanges}

@@ -1,0 +1,99 @@
+"""Scenes about repositories and snapshots."""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Iterable
+
+import pytest
+
+from shardlift.errors import EngineError
+from shardlift.model import EXCLUDE_NAME, SnapshotState
+from tests.support.answers.stage import Stage
+
+_UNPARSED = {"enabled": False}
+
+
+def _own(indices: Iterable[str]) -> list[str]:
+    """Elasticsearch adds its system indices to each snapshot."""
+    return sorted(name for name in indices if not name.startswith("."))
+
+
+async def scene_backups(stage: Stage) -> None:
+    """Two snapshots, of which the newer one is the first by name, a restored index, and a repository for reading."""
+    admin, place = stage.admin, f"{stage.facts.repositories}/backups"
+    await stage.index("books", {"number_of_shards": 2}, pages=1)
+    await stage.index("films", {}, pages=1)
+    await admin.add_repository("own", {"location": place})
+    with pytest.raises(EngineError, match=r"path\.repo"):
+        await admin.add_repository("bad", {"location": "/nowhere"})
+    with pytest.raises(EngineError, match="no index matches"):
+        await admin.take_snapshot("own", "none", "nothing-*")
+    for name, indices in (("z-old", "books,fil*"), ("a-new", "books")):
+        await admin.take_snapshot("own", name, indices)
+        await stage.until("_snapshot/_status", lambda found: not found["snapshots"])
+    await admin.take_snapshot("own", "a-new", "books")  # as if its answer had been lost
+    await stage.do("DELETE films")
+    await stage.do("POST _snapshot/own/z-old/_restore?wait_for_completion=true", {"indices": "films"})
+    await stage.index("later", {"index.routing.allocation.exclude.snapshot": "x"})  # it passes the filter for mounts
+    await stage.do("PUT _snapshot/theirs", {"type": "fs", "settings": {"location": place, "readonly": True}})
+
+    seen = await stage.reader.observe(backups=True)
+    assert [(one.name, one.read_only, one.problem) for one in seen.repositories] == [
+        ("own", False, ""),
+        ("theirs", True, ""),
+    ]
+    assert {name: seen.backups[name].snapshot for name in _own(seen.backups)} == {"books": "a-new", "films": "z-old"}
+    assert _own(seen.snapshotted or ()) == ["books", "films"]
+    found = {one.name: one for one in await stage.reader.snapshots("own")}
+    new, old = found["a-new"], found["z-old"]
+    assert (new.state, _own(new.indices), new.failed_shards) == (SnapshotState.SUCCESS, ["books"], 0)
+    assert new.shards == len(new.indices) + 1
+    assert (_own(old.indices), new.foreign, bool(new.version)) == (["books", "films"], False, True)
+    times = [at for one in (old, new) for at in (one.started_at, one.ended_at) if at is not None]
+    assert (len(times), times) == (4, sorted(times))
+    assert (await stage.reader.snapshots("missing"), await stage.reader.mounts()) == ((), ())
+    for name in ("a-new", "a-new", "z-old"):
+        await admin.delete_snapshot("own", name)
+    assert await admin.snapshots("own") == ()
+
+
+async def scene_running_snapshot(stage: Stage) -> None:
+    """Now the master asks the nodes in the name of the caller, which needs another privilege."""
+    await stage.index("books", {}, mappings=_UNPARSED if stage.facts.since("7.0.0") else {"_doc": _UNPARSED})
+    for number in range(9):  # many small files: the snapshot takes a minute, but can end after each of them
+        await stage.do(f"PUT books/_doc/{number}?refresh=true", {"noise": secrets.token_urlsafe(24_000)})
+    slow = {"location": f"{stage.facts.repositories}/slow", "max_snapshot_bytes_per_sec": "4kb"}
+    await stage.admin.add_repository("slow", slow)
+    await stage.admin.take_snapshot("slow", "now", "books")
+    await stage.until(
+        "_snapshot/_status", lambda found: found["snapshots"] and found["snapshots"][0]["shards_stats"]["started"]
+    )
+    assert await stage.upgrader.snapshot_runs()
+    seen = await stage.reader.observe(backups=True)
+    assert (seen.running_snapshots, seen.snapshotted, stage.reader.refused) == (1, frozenset(), [])
+    (running,) = await stage.reader.snapshots("slow")
+    assert (running.name, running.state, running.ended_at) == ("now", SnapshotState.RUNNING, None)
+    assert running.started_at is not None
+    await stage.upgrader.put_setting("persistent", EXCLUDE_NAME, "x")
+    await stage.upgrader.flush()
+    await stage.upgrader.retry_failed()
+    assert await stage.upgrader.snapshot_runs(), "all these calls came while it ran"
+    await stage.admin.delete_snapshot("slow", "now")
+    await stage.until("_snapshot/_status", lambda found: not found["snapshots"])
+    assert not await stage.upgrader.snapshot_runs()
+
+
+async def scene_repository_verification(stage: Stage) -> None:
+    """A shared directory, and a relative location, which each node resolves to a directory of its own."""
+    shared = f"{stage.facts.repositories}/verified"
+    for name, location in (("shared", shared), ("denied", f"{shared}-too"), ("unshared", "relative")):
+        await stage.do(f"PUT _snapshot/{name}?verify=false", {"type": "fs", "settings": {"location": location}})
+    assert await stage.upgrader.verify_repository("shared") == ""
+    failure = await stage.upgrader.verify_repository("unshared")
+    assert failure.startswith(f"{stage.b} cannot read the test file")
+    with pytest.raises(EngineError, match="repository_missing_exception"):
+        await stage.upgrader.verify_repository("missing")
+    if stage.facts.secured:
+        with pytest.raises(EngineError, match="lacks the privilege cluster:admin/repository/verify"):
+            await stage.reader.verify_repository("denied")

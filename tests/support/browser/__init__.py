@@ -1,0 +1,1 @@
+"""Chromium and a server, for tests and pictures of the web UI."""

@@ -1,0 +1,278 @@
+"""Each client takes a snapshot, replaces, moves, restarts, upgrades, aborts and retries.
+
+While a task runs, all clients read cluster and task, and each answer is compared with the cluster itself.
+"""
+
+from __future__ import annotations
+
+import json
+import time
+from collections import Counter, deque
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from typing import Any, Protocol
+
+import pytest
+
+from shardlift.model import SubStep
+from tests.support.clients.sdks import Otc, PythonSdk, RefusedError, started
+
+OLD, NEW, AGENCY = "2.19.4", "3.4.0", "css_agency"
+_TASK_S = 1500
+
+
+@dataclass(frozen=True)
+class Member:
+    """A node as its cluster has it. `process` is another one after each start, and `data` with each empty disk."""
+
+    version: str
+    zone: str
+    address: str
+    disk_gib: int
+    process: str
+    data: str
+
+
+class Site(Protocol):
+    """A cluster that a test can ask and damage without Shardlift.
+
+    `pause_s`: between two looks. `lag_s`: how old the state of a node in an answer may be.
+    """
+
+    environment: Mapping[str, str]
+    secured: bool
+    pause_s: float
+    lag_s: float
+
+    def members(self) -> Mapping[str, Member] | None:
+        """Return the nodes that are in the cluster, None while it has no master."""
+
+    def is_calm(self) -> bool:
+        """Whether it is green, and no shard moves."""
+
+    def snapshots(self) -> Mapping[str, tuple[str, frozenset[str]]]:
+        """Return state and indices by name."""
+
+    def offer_zone(self, zone: str) -> None:
+        """Make sure that a node can move there."""
+
+    def broken(self, node: str, times: int) -> Any:
+        """Return a context in which the upgrade of the node fails before its stop, at least so often."""
+
+
+class Scenario:
+    """`compared`: how many answers of each client were compared. `states`: all that instances had."""
+
+    def __init__(self, site: Site, clients: Sequence[Any]) -> None:
+        self.site, self.clients = site, clients
+        self.compared: Counter[str] = Counter()
+        self.states: set[str] = set()
+        self._seen: deque[tuple[float, Mapping[str, Member] | None]] = deque()
+
+    def ask(self, client: Any, call: str, **request: Any) -> dict[str, Any]:
+        return client(call, cluster_id=self.site.environment["CSS_CLUSTER_ID"], **request)
+
+    def run(self) -> None:
+        self.idle()
+        for work in (self.snapshot, self.replace, self.move, self.restart, self.abort, self.refused):
+            for place, client in enumerate(self.clients):
+                print(f"{time.strftime('%X')} {client.name}: {work.__name__}", flush=True)
+                work(client, place)
+        self.upgrade_with_retries()
+
+    # what clients do
+
+    def snapshot(self, client: Any, _place: int) -> None:
+        name = f"by-{client.name}"
+        self.ask(client, "CreateSnapshot", body={"name": name})
+        for _ in self._rounds():
+            if self.site.snapshots()[name][0] == "SUCCESS":
+                break
+        for reader in self.clients:
+            listed = self.ask(reader, "ListSnapshots")["backups"]
+            found = {one["name"]: (one["status"], frozenset(one["indices"].split(","))) for one in listed}
+            assert found == {name: ("COMPLETED", indices) for name, (_, indices) in self.site.snapshots().items()}
+            assert {one["datastore"]["version"] for one in listed} == {OLD}
+
+    def replace(self, client: Any, place: int) -> None:
+        node, before = self._node(place)
+        self.ask(client, "UpdateInstance", instance_id=node["id"])
+        assert self.follow("REPLACING", before)["status"] == "SUCCESS"
+        assert self._changed(before, "data") == {node["name"]}
+
+    def move(self, client: Any, _place: int) -> None:
+        if "UpdateAzByInstanceType" in client.lacks:
+            return
+        node, before = self._node(-1)
+        source, target = node["azCode"], "d" if node["azCode"] == "c" else "c"
+        self.site.offer_zone(target)
+        asked = {"source_az": source, "target_az": target, "migrate_type": "az_migrate", "agency": AGENCY}
+        self.ask(client, "UpdateAzByInstanceType", inst_type="all", body=asked | {"indices_backup_check": False})
+        task = self.follow("AZ_MIGRATION", before)
+        assert (task["status"], json.loads(task["migrateParam"])["targetAz"]) == ("SUCCESS", target)
+        final = {name: zone for zone, names in json.loads(task["finalAzInfoMap"]).items() for name in names.split(",")}
+        assert final == {name: one.zone for name, one in self.site.members().items()}
+        assert self._changed(before, "zone") == {node["name"]}
+
+    def restart(self, client: Any, place: int) -> None:
+        node, before = self._node(place)
+        self.ask(client, "RestartCluster", body={"type": "node", "value": node["id"]})
+        assert self.follow("REBOOTING", before)["status"] == "SUCCESS"
+        assert self._changed(before, "process") == (set(before) if isinstance(client, Otc) else {node["name"]})
+        assert not self._changed(before, "data")
+
+    def abort(self, client: Any, _place: int) -> None:
+        task, before = self._upgrade(client)
+        self.ask(client, "RetryUpgradeTask", action_id=task["id"], retry_mode="abort")
+        task = self.follow("UPGRADING", before)
+        assert (task["status"], task["completedNodes"]) == ("FAILED", "")
+        assert not self._changed(before, "process")
+
+    def refused(self, client: Any, _place: int) -> None:
+        with pytest.raises(RefusedError) as caught:
+            self.ask(client, "RetryUpgradeTask", action_id="no-such-task")
+        assert caught.value.args[:2] == (400, "CSS.0082")
+        if isinstance(client, Otc):
+            return  # it signs nothing
+        with pytest.raises(RefusedError) as caught:  # with characters that a signature must encode
+            self.ask(client, "RetryUpgradeTask", action_id="no-such-task", retry_mode="a b+c/d~ü")
+        assert caught.value.args[:2] == (400, "CSS.0001")
+
+    def upgrade_with_retries(self) -> None:
+        task, before = self._upgrade(self.clients[0])
+        *others, last = task["totalNodes"].split(",")
+        with self.site.broken(last, len(self.clients)):
+            for runs, client in enumerate(self.clients, 1):
+                task = self.follow("UPGRADING", before, failed=True)
+                assert (task["status"], task["executeTimes"], task["currentNodeName"]) == ("FAILED", str(runs), last)
+                assert task["completedNodes"].split(",") == others
+                if client is not self.clients[-1]:
+                    self.ask(client, "RetryUpgradeTask", action_id=task["id"])
+        self.ask(self.clients[-1], "RetryUpgradeTask", action_id=task["id"])
+        assert self.follow("UPGRADING", before)["status"] == "SUCCESS"
+        assert {one.version for one in self.site.members().values()} == {NEW}
+        assert {one["datastore"]["version"] for one in self.ask(self.clients[0], "ListSnapshots")["backups"]} == {OLD}
+
+    def _upgrade(self, client: Any) -> tuple[dict[str, Any], Mapping[str, Member]]:
+        images = self.ask(client, "ListImages", upgrade_type="cross")["imageInfoList"]
+        image, (_, before) = next(one for one in images if one["datastoreVersion"] == NEW), self._node(0)
+        body = {"target_image_id": image["id"], "upgrade_type": "cross", "agency": AGENCY}
+        body |= {"indices_backup_check": True, "cluster_load_check": False}
+        self.ask(client, "UpgradeCore", inst_type="all", body=body)
+        task = self.ask(client, "UpgradeDetail")["detailList"][0]
+        assert (task["status"], task["agencyName"], task["imageInfo"]["id"]) == ("RUNNING", AGENCY, image["id"])
+        return task, before
+
+    def _node(self, place: int) -> tuple[dict[str, Any], Mapping[str, Member]]:
+        """Wait for a calm cluster. Return one of its instances, and all members."""
+        for _ in self._rounds():
+            if self.site.is_calm():
+                break
+        nodes = sorted(self.ask(self.clients[0], "ShowClusterDetail")["instances"], key=lambda one: one["name"])
+        return nodes[place % len(nodes)], self.site.members()
+
+    def _changed(self, before: Mapping[str, Member], what: str) -> set[str]:
+        return {name for name, one in self.site.members().items() if getattr(one, what) != getattr(before[name], what)}
+
+    # what they read
+
+    def follow(self, kind: str, before: Mapping[str, Member], *, failed: bool = False) -> dict[str, Any]:
+        """Compare all answers with the cluster until the task ends, and return it."""
+        completed: list[str] = []
+        mode = {} if kind == "UPGRADING" else {"action_mode": kind}
+        for _ in self._rounds():
+            for client in self.clients:
+                assert self._cluster(client)["actions"] in ([], [kind])
+                if mode and "action_mode" in client.lacks:
+                    continue
+                first = self._members()
+                task = self.ask(client, "UpgradeDetail", **mode)["detailList"][0]
+                done = _check_task(task, kind, before, first, self._members())
+                assert set(done) >= set(completed), "completedNodes only grows"
+                completed = done
+                self.compared[client.name] += 1
+            if task["status"] != "RUNNING":
+                break
+        self.idle(task["id"] if failed else None)
+        return task
+
+    def idle(self, failed: str | None = None) -> None:
+        """Without a task, every field is exactly true. `failed`: the task that waits for a retry."""
+        members = self.site.members()
+        for client in self.clients:
+            shown = self._cluster(client)
+            assert (shown["status"], shown["actions"], shown["actionProgress"]) == ("200", [], {})
+            nodes = {one["name"]: (one["status"], one["azCode"], one["ip"]) for one in shown["instances"]}
+            assert nodes == {name: ("200", one.zone, one.address) for name, one in members.items()}
+            assert set(shown["endpoint"].split(",")) == {f"{one.address}:9200" for one in members.values()}
+            assert shown["datastore"]["version"] == min(one.version for one in members.values())
+            if not isinstance(client, Otc):  # it does not read this field
+                reason = (shown.get("failedReason") or {}).get("errorMsg", "")
+                assert failed in reason if failed else not reason
+
+    def _cluster(self, client: Any) -> dict[str, Any]:
+        self._members()
+        shown = self.ask(client, "ShowClusterDetail")
+        self._members()
+        lately = [members for _, members in self._seen]
+        assert (shown["httpsEnable"], shown["authorityEnable"]) == (self.site.secured, self.site.secured)
+        assert shown["status"] == "200" or None in lately, shown
+        for node in shown["instances"]:
+            seen = [(members or {}).get(node["name"]) for members in lately]
+            states = {"303" if one is None else "200" for one in seen}
+            assert node["status"] in states or None in lately, (client.name, node, shown.get("failedReason"), seen)
+            assert node["volume"]["size"] in {one.disk_gib for one in seen if one} or not any(seen)
+            self.states.add(node["status"])
+        self.compared[client.name] += 1
+        return shown
+
+    def _members(self) -> Mapping[str, Member] | None:
+        """Ask the cluster itself. `_seen` keeps the looks of the last moments, and the one before."""
+        self._seen.append((time.monotonic(), self.site.members()))
+        while len(self._seen) > 2 and self._seen[2][0] < self._seen[-1][0] - self.site.lag_s:
+            self._seen.popleft()
+        return self._seen[-1][1]
+
+    def _rounds(self) -> Iterator[None]:
+        end_s = time.monotonic() + _TASK_S
+        while time.monotonic() < end_s:
+            yield
+            time.sleep(self.site.pause_s)
+        raise TimeoutError
+
+
+def _check_task(
+    task: dict[str, Any],
+    kind: str,
+    before: Mapping[str, Member],
+    earlier: Mapping[str, Member] | None,
+    later: Mapping[str, Member] | None,
+) -> list[str]:
+    """Compare a task with looks right before and after its answer. Return its completed nodes."""
+    total, done, current = (
+        [name for name in task[key].split(",") if name] for key in ("totalNodes", "completedNodes", "currentNodeName")
+    )
+    steps = task["currentNodeDetail"]
+    assert [step["order"] for step in steps] == list(SubStep)
+    assert not set(done) & set(current)
+    assert current or task["status"] != "RUNNING", "a running task names a node"
+    back = current if steps[SubStep.CLUSTER_REJOIN]["status"] == "SUCCESS" else []
+    for name in {*done, *back} & {*(later or ())}:
+        assert later[name].process != before[name].process, f"{name} is done, but was never stopped"
+        assert later[name].version == (NEW if kind == "UPGRADING" else OLD)
+    stopped = current if steps[SubStep.NODE_SHUTDOWN]["status"] != "WAITING" else []
+    for name in before.keys() - {*done, *stopped} if earlier else ():
+        assert name not in earlier or earlier[name] == before[name], f"{name} has changed before its turn"
+    assert set(total) <= before.keys()
+    return done
+
+
+@contextmanager
+def scenario(site: Site, programs: Mapping[str, list[str]]) -> Iterator[Scenario]:
+    with ExitStack() as stack:
+        others = [stack.enter_context(started(name, one, site.environment)) for name, one in programs.items()]
+        made = Scenario(site, [PythonSdk(site.environment), Otc(site.environment), *others])
+        yield made
+    assert made.states == {"200", "303"}, "the looks have missed all stops"
+    print(f"answers compared: {dict(made.compared)}")

@@ -1,0 +1,144 @@
+"""Four unmodified clients behind one function: it takes a call and its request, and returns what they read."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import shutil
+import subprocess
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+from huaweicloudsdkcore.auth.credentials import BasicCredentials
+from huaweicloudsdkcore.exceptions.exceptions import ServiceResponseException
+from huaweicloudsdkcore.http.http_config import HttpConfig
+from huaweicloudsdkcore.utils.http_utils import sanitize_for_serialization
+from huaweicloudsdkcss import v1, v2
+from openstack import exceptions
+from openstack.connection import Connection
+from openstack.resource import Resource
+from otcextensions import sdk
+
+from tests.support import needs
+
+_BUILT = Path(__file__).parents[3] / ".cache" / "clients"
+_ANSWER_S = 600
+
+
+class RefusedError(Exception):
+    """Its arguments are the status, the code and the message."""
+
+
+class PythonSdk:
+    name, lacks = "python", ()
+
+    def __init__(self, environment: Mapping[str, str]) -> None:
+        keys = BasicCredentials(*(environment[f"CSS_{name}"] for name in ("AK", "SK", "PROJECT_ID")))
+        patient = HttpConfig(timeout=_ANSWER_S)
+        builders = {version: version.CssClient.new_builder().with_http_config(patient) for version in (v1, v2)}
+        self._clients = {
+            version: builder.with_credentials(keys).with_endpoint(environment["CSS_URL"]).build()
+            for version, builder in builders.items()
+        }
+
+    def __call__(self, call: str, **request: Any) -> dict[str, Any]:
+        version = v2 if call == "RestartCluster" else v1
+        send = getattr(self._clients[version], re.sub("(?<=.)(?=[A-Z])", "_", call).lower())
+        try:
+            return sanitize_for_serialization(send(getattr(version, f"{call}Request")(**request)))
+        except ServiceResponseException as error:
+            raise RefusedError(error.status_code, error.error_code, error.error_msg) from None
+
+
+class Otc:
+    """otcextensions. It cannot change zones, lists only upgrades, and restarts only all nodes."""
+
+    name, lacks = "otcextensions", ("UpdateAzByInstanceType", "action_mode")
+
+    def __init__(self, environment: Mapping[str, str]) -> None:
+        url = environment["CSS_URL"]
+        connection = Connection(
+            auth_type="admin_token",
+            auth={"endpoint": url, "token": environment["CSS_TOKEN"]},
+            css_endpoint_override=f"{url}/v1.0/{environment['CSS_PROJECT_ID']}",
+        )
+        sdk.register_otc_extensions(connection)
+        self._css = connection.css
+
+    def __call__(self, call: str, *, cluster_id: str, body: Any = None, **asked: Any) -> dict[str, Any]:
+        css = self._css
+        calls = {
+            "ShowClusterDetail": lambda: self._cluster(cluster_id),
+            "UpgradeDetail": lambda: {"detailList": list(map(_wire, css.get_cluster_upgrade_status(cluster_id)))},
+            "ListImages": lambda: _wire(css.get_cluster_version_upgrades(cluster_id, asked["upgrade_type"])),
+            "UpgradeCore": lambda: css.update_cluster_kernel(cluster_id, **body),
+            "RetryUpgradeTask": lambda: css.retry_cluster_upgrade_job(
+                cluster_id, asked["action_id"], asked.get("retry_mode")
+            ),
+            "UpdateInstance": lambda: css.replace_cluster_node(cluster_id, asked["instance_id"]),
+            "RestartCluster": lambda: css.restart_cluster(cluster_id),
+            "CreateSnapshot": lambda: css.create_snapshot(cluster_id, **body),
+            "ListSnapshots": lambda: {"backups": list(map(_wire, css.snapshots(cluster_id)))},
+        }
+        try:
+            return calls[call]()
+        except exceptions.HttpException as error:
+            said = error.response.json()
+            raise RefusedError(error.status_code, said["error_code"], said["error_msg"]) from None
+
+    def _cluster(self, cluster_id: str) -> dict[str, Any]:
+        found = self._css.get_cluster(cluster_id)
+        return _wire(found) | {"status": str(found.status_code), "endpoint": ",".join(found.endpoints)}
+
+
+def _wire(read: Any) -> Any:
+    """Return the attributes of a resource under their names in the API."""
+    if isinstance(read, Resource):
+        found = {name: getattr(read, attribute) for name, attribute in read._body_mapping().items()}
+        return {name: _wire(value) for name, value in found.items() if value is not None}
+    return list(map(_wire, read)) if isinstance(read, list) else read
+
+
+class Program:
+    """A client in another language."""
+
+    lacks = ()
+
+    def __init__(self, name: str, process: subprocess.Popen[str]) -> None:
+        self.name, self._process = name, process
+
+    def __call__(self, call: str, **request: Any) -> dict[str, Any]:
+        print(json.dumps([call, request]), file=self._process.stdin, flush=True)
+        line = next(line for line in self._process.stdout if line.startswith("answer "))  # the SDK logs there, too
+        answer = json.loads(line.removeprefix("answer "))
+        if "refused" in answer:
+            raise RefusedError(*answer["refused"])
+        return answer
+
+
+def build_programs() -> dict[str, list[str]]:
+    """Fetch the SDKs of Go and Node, and return the command of each client."""
+    go, node = needs.go(), needs.node()
+    # There is no go.sum, because it would name registry hosts.
+    steps = {
+        "go": ((go, "mod", "tidy"), (go, "build", "-o", "client", ".")),
+        "node": (("npm", "ci", "--silent", "--no-audit", "--no-fund"),),
+    }
+    for name, commands in steps.items():
+        shutil.copytree(Path(__file__).with_name(name), _BUILT / name, dirs_exist_ok=True)
+        for command in commands:
+            subprocess.run(command, cwd=_BUILT / name, check=True)
+    return {"go": [str(_BUILT / "go/client")], "node": [node, str(_BUILT / "node/main.js")]}
+
+
+@contextmanager
+def started(name: str, command: list[str], environment: Mapping[str, str]) -> Iterator[Program]:
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
+    with subprocess.Popen(command, env={**os.environ, **environment}, **pipes) as process:
+        try:
+            yield Program(name, process)
+        finally:
+            process.kill()

@@ -1,0 +1,201 @@
+"""The projects of the tests. They are written in the styles of public ones, and each function starts its project."""
+
+from __future__ import annotations
+
+import json
+import os
+import tempfile
+from pathlib import Path
+
+from shardlift.engine.roles import role_of
+from shardlift.model import EngineKind
+from tests.support.compose import images
+from tests.support.compose.projects import Project
+from tests.support.engine.application import ROLES, USER
+from tests.support.engine.secured import ADMIN, LOGIN, bcrypt
+from tests.support.fake_hosts.certificates import Authority
+from tests.support.real_hosts.books import security
+
+OLD, NEW = "2.19.1", "3.5.0"
+FAKE_OLD, FAKE_NEW = "2.19.4", "3.4.0"
+OPENSEARCH, FAKE = images.name_repository("opensearch"), images.name_repository("opensearch", fake=True)
+DASHBOARDS = images.name_repository("opensearch-dashboards")
+SECRET = "Hidden-horse-3"
+THREE = ("one", "two", "three")
+_JAVA = "-Xms512m -Xmx512m -XX:TieredStopAtLevel=1"
+_SECURED_OPENSEARCH = f"""\
+# The shop's search engine
+services:
+  search:
+    image: {OPENSEARCH}:${{VERSION}}   # see .env
+    restart: always
+    environment:
+      - discovery.type=single-node
+      - OPENSEARCH_JAVA_OPTS={_JAVA}
+      - OPENSEARCH_INITIAL_ADMIN_PASSWORD=${{PASSWORD}}
+      - compatibility.override_main_response_version=false
+    volumes:
+      - DATA:/usr/share/opensearch/data
+      - ./opensearch.yml:/usr/share/opensearch/config/opensearch.yml
+      - ./certs:/usr/share/opensearch/config/certs:ro
+      - ./internal_users.yml:/usr/share/opensearch/config/opensearch-security/internal_users.yml:ro
+      - ./roles.yml:/usr/share/opensearch/config/opensearch-security/roles.yml:ro
+MORE
+volumes:
+  data:
+"""
+_SECURITY_PLUGIN = {
+    "network.host": "0.0.0.0",
+    "node.store.allow_mmap": False,
+    **{
+        f"plugins.security.ssl.{layer}.{key}_filepath": f"certs/{file}"
+        for layer in ("transport", "http")
+        for key, file in (("pemcert", "node.pem"), ("pemkey", "node.key"), ("pemtrustedcas", "ca.pem"))
+    },
+    "plugins.security.ssl.transport.enforce_hostname_verification": False,
+    "plugins.security.ssl.http.enabled": True,
+    "plugins.security.authcz.admin_dn": ["CN=admin"],
+    "plugins.security.restapi.roles_enabled": ["all_access"],
+    "plugins.security.allow_default_init_securityindex": True,
+}
+_SECURED_ELASTICSEARCH = f"""\
+services:
+  search:
+    image: "{images.name_repository("elasticsearch")}:VERSION"
+    restart: unless-stopped
+    environment:
+      discovery.type: single-node
+      ES_JAVA_OPTS: {_JAVA}
+      xpack.security.enabled: "true"
+      xpack.security.http.ssl.enabled: "true"
+      xpack.security.http.ssl.certificate: certs/node.pem
+      xpack.security.http.ssl.key: certs/node.key
+    volumes:
+      - DATA:/usr/share/elasticsearch/data
+      - ./certs:/usr/share/elasticsearch/config/certs:ro
+      - ./users:/usr/share/elasticsearch/config/users:ro
+      - ./users_roles:/usr/share/elasticsearch/config/users_roles:ro
+      - ./roles.yml:/usr/share/elasticsearch/config/roles.yml:ro
+MORE
+volumes:
+  data:
+"""
+_THREE_NODES = """\
+x-node: &node
+  image: IMAGE:${VERSION}
+  restart: unless-stopped
+
+services:
+"""
+_MEMBER = f"""\
+  NAME:
+    <<: *node
+    environment:
+      node.name: NAME
+      network.host: NAME
+      discovery.seed_hosts: SEEDS
+      cluster.initial_cluster_manager_nodes: SEEDS
+      DISABLE_SECURITY_PLUGIN: "true"
+      OPENSEARCH_JAVA_OPTS: {_JAVA}
+    volumes:
+      - NAME:/usr/share/opensearch/data
+"""
+_FAKE_NODE = f"""\
+services:
+  search:
+    image: {FAKE}:${{VERSION}}
+    restart: always
+    environment:
+      discovery.type: single-node
+      PASSWORD: {SECRET}
+      FAKE_ENGINE_REFUSALS: /audit/downgrade
+    volumes:
+      - data:/usr/share/opensearch/data
+      - ./audit:/audit
+MORE
+volumes:
+  data:
+"""
+DASHBOARDS_SERVICE = f"""\
+  dashboards:
+    image: {DASHBOARDS}:${{VERSION}}
+    restart: always
+    depends_on: [search]
+    environment:
+      OPENSEARCH_HOSTS: '["http://search:9200"]'
+"""
+
+
+def define_idle_service(name: str, *lines: str) -> str:
+    """Return a service that only keeps running, and stops immediately."""
+    entries = (f"image: {images.HELPER}", "command: sleep infinity", "stop_signal: SIGKILL", *lines)
+    return f"  {name}:\n" + "".join(f"    {entry}\n" for entry in entries)
+
+
+def start_opensearch(project: Project, data: str, more: str = "") -> None:
+    """One unnamed node with TLS and users. `data`: the volume `data`, or a directory such as `./data`."""
+    for version in (OLD, NEW):
+        images.build_engine(project.docker, f"opensearch:{version}")
+    settings = "".join(f"{name}: {json.dumps(value)}\n" for name, value in _SECURITY_PLUGIN.items())
+    project.write({name: json.dumps(content) for name, content in security().items()})
+    project.write({"opensearch.yml": settings, ".env": f"# Not in Git\r\nVERSION={OLD}\r\nPASSWORD={SECRET}\r\n"})
+    (project.directory / ".env").chmod(0o640)
+    _start_secured(project, _SECURED_OPENSEARCH.replace("MORE", more), data)
+
+
+def start_elasticsearch(project: Project, version: str, data: str, more: str = "") -> None:
+    """Like `start_opensearch`, with the version in the Compose file. `more`: further services."""
+    logins = {ADMIN: "superuser", LOGIN: "shardlift", USER: "shop"}
+    roles = {"shardlift": role_of(EngineKind.ELASTICSEARCH, upgrades=True), "shop": ROLES["elasticsearch"]}
+    project.write({
+        "users": "".join(f"{user}:{bcrypt(password)}\n" for user, password in logins),
+        "users_roles": "".join(f"{role}:{user}\n" for (user, _), role in logins.items()),
+        "roles.yml": "".join(f"{name}: {json.dumps(role)}\n" for name, role in roles.items()),
+    })  # fmt: skip
+    _start_secured(project, _SECURED_ELASTICSEARCH.replace("MORE", more).replace("VERSION", version), data)
+
+
+def _start_secured(project: Project, text: str, data: str) -> None:
+    with tempfile.TemporaryDirectory() as directory:
+        Authority(Path(directory)).issue("node", name="localhost")
+        project.write({f"certs/{file.name}": file.read_bytes() for file in Path(directory).iterdir()})
+    if data.startswith("."):
+        (project.directory / data).mkdir()
+        os.chown(project.directory / data, 1000, 1000)
+    project.write({"compose.yaml": text.replace("DATA", data)})
+    project.scheme = "https"
+    project.up()
+
+
+def start_three_nodes(project: Project, *, fake: bool, more: str = "") -> None:
+    """The nodes share their image through an anchor. Only the first one publishes its port."""
+    for version in (FAKE_OLD, FAKE_NEW) if fake else (OLD, NEW):
+        (images.build_fake_engine if fake else images.build_engine)(project.docker, f"opensearch:{version}")
+    seeds = f"'{json.dumps(THREE)}'" if fake else ",".join(THREE)
+    members = [_MEMBER.replace("NAME", name).replace("SEEDS", seeds) for name in THREE]
+    members[0] += '    ports: ["9200:9200"]\n'
+    volumes = "".join(f"  {name}:\n" for name in THREE)
+    text = _THREE_NODES.replace("IMAGE", FAKE if fake else OPENSEARCH) + "".join(members) + f"{more}volumes:\n{volumes}"
+    project.write({"compose.yaml": text, ".env": f"VERSION={FAKE_OLD if fake else OLD}\n"})
+    project.nodes = THREE
+    project.up()
+
+
+def write_fake_node(project: Project, more: str = "") -> None:
+    """One unnamed node that starts within a second. `more`: further lines of its service, or further services.
+
+    If it is started on the data of a newer version, it creates `audit/downgrade`, which `record_files` shows.
+    """
+    for version in (FAKE_OLD, FAKE_NEW):
+        images.build_fake_engine(project.docker, f"opensearch:{version}")
+        if DASHBOARDS in more:
+            images.build_dashboards(project.docker, "opensearch-dashboards", version)
+    (project.directory / "audit").mkdir(exist_ok=True)
+    (project.directory / "audit").chmod(0o777)
+    project.write({"compose.yaml": _FAKE_NODE.replace("MORE", more), ".env": f"VERSION={FAKE_OLD}\n"})
+
+
+def start_fake_node(project: Project, more: str = "") -> None:
+    write_fake_node(project, more)
+    project.up()
+    project.call("PUT", "/books", {"settings": {"number_of_replicas": 0}}).raise_for_status()

@@ -1,0 +1,34 @@
+"""Fixtures for tests with a Docker engine."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.support.compose.docker_engine import DockerEngine, running_engine
+from tests.support.compose.images import HELPER
+from tests.support.compose.projects import Project, temporary_project
+from tests.support.engine.secured import LOGIN
+
+
+@pytest.fixture(scope="session")
+def docker() -> Iterator[DockerEngine]:
+    with running_engine() as engine:
+        yield engine
+
+
+@pytest.fixture
+def project(docker: DockerEngine, fast_home: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Project]:
+    """An empty project. All commands and servers of the test use the private engine."""
+    settings = {
+        "SHARDLIFT_HELPER_IMAGE": HELPER,
+        "SHARDLIFT_SSH_CONFIG": str(docker.home / "ssh_config"),
+        "SHARDLIFT_CLUSTER_PASSWORD": LOGIN[1],
+        "SHARDLIFT_CLUSTER_LEASE_S": "60",  # a busy machine stops processes for seconds
+    }
+    for name, value in (docker.environment | settings).items():
+        monkeypatch.setenv(name, value)
+    with temporary_project(docker, fast_home) as empty:
+        yield empty

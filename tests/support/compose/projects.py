@@ -1,0 +1,232 @@
+"""A Compose project, and what its user does with it: Docker's commands, Shardlift's commands, and requests."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import sqlite3
+import ssl
+import tempfile
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager, suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import httpx
+
+from tests.support.compose.docker_engine import DockerEngine
+from tests.support.engine.secured import ADMIN
+from tests.support.quick_start import Shardlift
+from tests.support.real_hosts.operators import Task
+from tests.support.real_hosts.upgrades import RevivingServer, shown
+
+NAME = "shop"
+OWNER = 4321  # the user `ops`
+_TIMEOUT_S = 1200
+
+
+@dataclass
+class Project:
+    """`home`: Shardlift's state directory. `nodes`: the services with a node.
+
+    Only `call` and `client` have a route to the containers. Shardlift has none.
+    """
+
+    docker: DockerEngine
+    directory: Path
+    home: Path
+    nodes: tuple[str, ...] = ("search",)
+    scheme: str = "http"
+
+    def write(self, files: Mapping[str, str | bytes]) -> None:
+        for name, content in files.items():
+            path = self.directory / name
+            path.parent.mkdir(parents=True, exist_ok=True)
+            path.write_bytes(content if isinstance(content, bytes) else content.encode())
+            os.chown(path, OWNER, OWNER)
+
+    def read(self, name: str = "compose.yaml") -> str:
+        return (self.directory / name).read_bytes().decode()
+
+    def replace(self, old: str, new: str, name: str = "compose.yaml") -> None:
+        assert old in self.read(name)
+        self.write({name: self.read(name).replace(old, new)})
+
+    def record_files(self) -> dict[str, tuple[object, ...]]:
+        """Return the content, owner and mode of each file, except the nodes' data."""
+        paths = (path for path in self.directory.rglob("*") if path.is_file())
+        return {
+            name: (path.read_bytes(), path.stat().st_uid, path.stat().st_gid, path.stat().st_mode)
+            for path in paths
+            if "data/nodes/" not in (name := str(path.relative_to(self.directory)))
+        }
+
+    def compose(self, *arguments: str, check: bool = True) -> str:
+        return self.docker.run("compose", *arguments, cwd=self.directory, check=check)
+
+    def up(self) -> None:
+        self.compose("up", "-d")
+        self.wait_for(lambda: self.is_serving() or self.inspect(self.nodes[0])["RestartCount"])
+        assert self.is_serving(), self.compose("logs", "--tail=40")
+
+    def inspect(self, service: str) -> dict[str, Any]:
+        return dict(json.loads(self.docker.run("inspect", f"{NAME}-{service}-1"))[0])
+
+    def get_tag(self, service: str) -> str:
+        return str(self.inspect(service)["Config"]["Image"]).rpartition(":")[2]
+
+    def list_starts(self) -> list[str]:
+        """Return the ID and start time of each running container. Equal results prove that nothing was restarted."""
+        ids = self.compose("ps", "--quiet").split()
+        return sorted(self.docker.run("inspect", "--format", "{{.Id}} {{.State.StartedAt}}", *ids).splitlines())
+
+    def start(self, *words: str, output: Path) -> Shardlift:
+        return Shardlift(self.home, *words, output=output)
+
+    def try_run(self, *words: str) -> tuple[int, str]:
+        with tempfile.TemporaryDirectory() as directory:
+            output = Path(directory) / "output"
+            process = self.start(*words, output=output)
+            try:
+                return process.wait(_TIMEOUT_S), output.read_text()
+            finally:
+                process.kill()
+                print("$ shardlift", *words, "\n" + output.read_text())
+
+    def run(self, *words: str, code: int = 0) -> str:
+        """Run a command of Shardlift that must exit with this code. Return all its output on one line."""
+        found, printed = self.try_run(*words)
+        assert found == code, f"{printed}\n{self.compose('logs', '--tail=40', check=False)}"
+        return " ".join(printed.split())
+
+    def adopt(self, *options: str, code: int = 0) -> str:
+        return self.run("cluster", "adopt", NAME, "--compose", str(self.directory), *options, code=code)
+
+    def wait_for_task(self, condition: Callable[[Task], object]) -> Task:
+        """Return the latest task as soon as it meets the condition. Needs a server."""
+        deadline_s = time.monotonic() + _TIMEOUT_S
+        while (task := shown(self.home, NAME)) is None or not condition(task):
+            assert time.monotonic() < deadline_s, json.dumps(task)
+            time.sleep(0.2)
+        return task
+
+    def upgrade_canary(self, target: str, *options: str) -> str:
+        """Start a rolling upgrade, and return the canary's name once it is waiting for approval. Needs a server."""
+        self.run("upgrade", NAME, "--to", target, *options)
+        task = self.wait_for_task(lambda one: has_ended(one) or (one["waits"] or {}).get("kind") == "approval")
+        assert task["status"] == "RUNNING", task["fail_message"]
+        return str(task["current_nodes"][0])
+
+    @contextmanager
+    def serving(self, crashes: Sequence[object] = ()) -> Iterator[None]:
+        """Run a server. It kills itself at each of these events, and all must occur (`crashing_serve.py`)."""
+        points = self.home / "crashes.json"
+        points.write_text(json.dumps(crashes))
+        server = RevivingServer(self.home, points)
+        server.start()
+        try:
+            yield
+        finally:
+            server.kill()
+        assert json.loads(points.read_text()) == []
+
+    def is_idle(self) -> bool:
+        """Return whether no process holds the cluster's lease. A task holds it until its cleanup has ended."""
+        with closing(sqlite3.connect(self.home / "shardlift.db", timeout=60)) as database:
+            return float(database.execute("SELECT max(lease_until) FROM cluster").fetchone()[0]) < time.time()
+
+    def find_url(self, service: str = "") -> str:
+        (network,) = self.inspect(service or self.nodes[0])["NetworkSettings"]["Networks"].values()
+        return f"{self.scheme}://{network['IPAddress'] or '127.0.0.1'}:9200"
+
+    @contextmanager
+    def client(self, service: str = "") -> Iterator[httpx.Client]:
+        url = self.find_url(service)
+        with self.docker.network(), httpx.Client(base_url=url, auth=ADMIN, verify=unverified(), timeout=150) as client:
+            yield client
+
+    def call(self, method: str, path: str, body: object = None, login: tuple[str, str] = ADMIN) -> httpx.Response:
+        with self.client() as client:
+            return client.request(method, path, json=body, auth=login)
+
+    def list_versions(self) -> list[str]:
+        return sorted(self.call("GET", "/_cat/nodes?h=version").raise_for_status().text.split())
+
+    def is_serving(self) -> bool:
+        health = f"/_cluster/health?wait_for_status=yellow&wait_for_nodes={len(self.nodes)}&timeout=1s"
+        with suppress(httpx.TransportError, AssertionError):  # a container can be missing while it is recreated
+            return self.call("GET", health).is_success
+        return False
+
+    def wait_until_serving(self) -> None:
+        self.wait_for(self.is_serving)
+
+    def wait_for(self, condition: Callable[[], object], timeout_s: float = 300) -> None:
+        deadline_s = time.monotonic() + timeout_s
+        while not condition():
+            assert time.monotonic() < deadline_s, self.compose("logs", "--tail=40")
+            time.sleep(0.2)
+
+    def assert_refused(self, reason: str, *words: str, code: int = 3) -> str:
+        """The command must fail for this reason, without restarting a container or changing a file."""
+        starts, files = self.list_starts(), self.record_files()
+        printed = self.run(*words, code=code)
+        assert reason.lower() in printed.lower()
+        assert (self.list_starts(), self.record_files()) == (starts, files)
+        return printed
+
+    def follow_up_command(self, printed: str) -> None:
+        """Run the printed command that applies an edit."""
+        self.compose(*re.findall(r"docker compose (up -d --no-deps --force-recreate \w+)", printed)[0].split())
+
+    def assert_up_changes_nothing(self) -> None:
+        before = self.list_starts()
+        self.compose("up", "-d")
+        assert self.list_starts() == before
+
+    def assert_nothing_left(self) -> None:
+        """No container, volume, image name or file of Shardlift remains."""
+        assert "hardlift" not in self.read().replace("x-shardlift-image", "")
+        for listing in (("ps", "--all", "--no-trunc"), ("volume", "ls"), ("images",)):
+            assert "shardlift" not in self.docker.run(*listing).replace(str(self.directory), "")
+        for service in self.nodes:
+            names = self.compose("exec", "-T", service, "ls", "-A", "data").split()
+            assert [name for name in names if name.startswith(("shardlift", ".old"))] == []
+        for state in (self.home / "compose", self.docker.home / "ops/.local/state/shardlift-compose"):
+            assert not state.exists(), [file.read_text() for file in state.iterdir()]
+
+
+def has_ended(task: Task) -> bool:
+    return str(task["status"]) != "RUNNING"
+
+
+def unverified() -> ssl.SSLContext:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    return context
+
+
+@contextmanager
+def temporary_project(docker: DockerEngine, home: Path) -> Iterator[Project]:
+    """Yield an empty project that belongs to `ops`. Afterwards, remove all containers and volumes of the engine."""
+    with tempfile.TemporaryDirectory(prefix="compose-") as parent:
+        Path(parent).chmod(0o755)
+        directory = Path(parent) / NAME
+        directory.mkdir()
+        os.chown(directory, OWNER, OWNER)
+        try:
+            yield Project(docker, directory, home)
+        finally:
+            if ids := docker.run("ps", "--all", "--quiet").split():
+                docker.run("rm", "--force", *ids, check=False)
+            for kind in ("volume", "network"):
+                docker.run(kind, "prune", "--force")
+            docker.run(
+                "rmi", *docker.run("images", "--quiet", "--filter=reference=shardlift-staged/*").split(), check=False
+            )
+            for state in (docker.home / "ops/.local/state/shardlift-compose").glob("*"):
+                state.unlink()
+                state.parent.rmdir()

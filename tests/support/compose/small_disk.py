@@ -1,0 +1,41 @@
+"""A disk that a test can fill."""
+
+from __future__ import annotations
+
+import subprocess
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+
+from tests.support.compose.projects import OWNER, Project
+
+
+@contextmanager
+def small_disk(project: Project, path: Path) -> Iterator[None]:
+    """Mount 1 GiB at this path, in this mount namespace and in Docker's."""
+    image = project.directory.with_name("disk")
+    path.mkdir(exist_ok=True)
+    subprocess.run(["mkfs.ext4", "-q", "-m0", f"-Eroot_owner={OWNER}:{OWNER}", image, "1G"], check=True)
+    with ExitStack() as stack:
+        device = subprocess.check_output(["losetup", "--find", "--show", image], text=True).strip()
+        stack.callback(subprocess.run, ["losetup", "--detach", device], check=True)
+        for prefix in ([], project.docker.inside()):
+            subprocess.run([*prefix, "mount", device, path], check=True)
+            stack.callback(subprocess.run, [*prefix, "umount", "--lazy", path], check=True)
+        (path / "lost+found").rmdir()
+        yield
+
+
+@contextmanager
+def filled(path: Path) -> Iterator[None]:
+    """Leave no free block on the disk of this directory."""
+    filler = path / "filler"
+    with filler.open("wb", buffering=0) as file:
+        for size in (2**24, 2**12):
+            with suppress(OSError):
+                while file.write(bytes(size)):
+                    pass
+    try:
+        yield
+    finally:
+        filler.unlink()

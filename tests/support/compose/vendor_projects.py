@@ -1,0 +1,115 @@
+"""Projects that rely on the entry scripts of the vendors' images."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+
+from tests.support.compose import images
+from tests.support.compose.examples import FAKE, NEW, OLD, OPENSEARCH, THREE
+from tests.support.compose.projects import Project
+from tests.support.engine.secured import ADMIN
+
+ELASTICSEARCH = images.name_repository("elasticsearch")
+SEVEN, EIGHT, NINE = "7.17.29", "8.19.21", "9.5.3"
+_QUICK_START = "-XX:TieredStopAtLevel=1"
+_JAVA = f"-Xms512m -Xmx512m {_QUICK_START}"
+_DEMO_SECURITY = f"""\
+services:
+  search:
+    image: {OPENSEARCH}:{OLD}
+    environment:
+      - discovery.type=single-node
+      - OPENSEARCH_JAVA_OPTS={_JAVA}
+      - OPENSEARCH_INITIAL_ADMIN_PASSWORD=${{OPENSEARCH_INITIAL_ADMIN_PASSWORD}}
+    volumes:
+      - data:/usr/share/opensearch/data
+volumes:
+  data:
+"""
+_SINGLE_NODE = f"""\
+volumes:
+  data:
+services:
+  search:
+    image: {ELASTICSEARCH}:VERSION
+    volumes:
+      - data:/usr/share/elasticsearch/data
+    environment:
+      discovery.type: single-node
+      ES_JAVA_OPTS: {_JAVA}
+      CLI_JAVA_OPTS: {_QUICK_START}
+"""
+_SHARED_SETTINGS = """\
+x-environment: &env
+  discovery.seed_hosts: one,two,three
+  cluster.initial_master_nodes: one,two,three
+  xpack.security.enabled: "false"
+"""
+_MEMBER = f"""\
+  NAME:
+    image: {ELASTICSEARCH}:${{VERSION}}
+    restart: unless-stopped
+    env_file: nodes.env
+    environment:
+      <<: *env
+      node.name: NAME
+    volumes:
+      - NAME:/usr/share/elasticsearch/data
+"""
+_FAKE_DEMO_MEMBER = f"""\
+  NAME:
+    image: {FAKE}:${{VERSION}}
+    environment:
+      node.name: NAME
+      network.host: NAME
+      discovery.seed_hosts: '{json.dumps(THREE)}'
+      cluster.initial_cluster_manager_nodes: '{json.dumps(THREE)}'
+      OPENSEARCH_INITIAL_ADMIN_PASSWORD: {ADMIN[1]}
+    volumes:
+      - /usr/share/opensearch/data
+"""
+
+
+def start_fake_demo_cluster(project: Project, version: str) -> None:
+    """Three fake nodes, each with the demo CA of this version."""
+    images.build_fake_engine(project.docker, f"opensearch:{version}")
+    members = "".join(_FAKE_DEMO_MEMBER.replace("NAME", name) for name in THREE)
+    project.write({"compose.yaml": f"services:\n{members}", ".env": f"VERSION={version}\n"})
+    project.nodes = THREE
+    project.up()
+
+
+def start_demo_security(project: Project) -> None:
+    """One OpenSearch node with the image's default security: the real demo installer runs in each new container."""
+    for version in (OLD, NEW):
+        images.build_engine(project.docker, f"opensearch:{version}")
+    project.write({"compose.yaml": _DEMO_SECURITY, ".env": f"OPENSEARCH_INITIAL_ADMIN_PASSWORD={ADMIN[1]}\n"})
+    project.scheme = "https"
+    project.up()
+
+
+def write_single_elasticsearch(project: Project, version: str, variables: Mapping[str, str]) -> None:
+    """One node that is configured only through variables. The caller builds the images and starts it."""
+    lines = "".join(f"      {name}: {json.dumps(value)}\n" for name, value in variables.items())
+    project.write({"compose.yaml": _SINGLE_NODE.replace("VERSION", version) + lines})
+
+
+def start_shared_settings(project: Project, old: str, new: str, *, in_anchor: str = "", in_file: str = "") -> None:
+    """Three Elasticsearch nodes that inherit settings from an anchor and an `env_file`, each with these extra lines."""
+    for version in (old, new):
+        images.build_minimal_engine(project.docker, f"elasticsearch:{version}")
+    members = "".join(_MEMBER.replace("NAME", name) for name in THREE)
+    volumes = "".join(f"  {name}:\n" for name in THREE)
+    project.write({
+        "compose.yaml": f"{_SHARED_SETTINGS}{in_anchor}\nservices:\n{members}volumes:\n{volumes}",
+        "nodes.env": f"ES_JAVA_OPTS={_JAVA}\nCLI_JAVA_OPTS={_QUICK_START}\nES_SETTING_CLUSTER_NAME=shop\n{in_file}",
+        ".env": f"VERSION={old}\n",
+    })  # fmt: skip
+    project.nodes = THREE
+    project.up()
+
+
+def assert_rehearsed(printed: str) -> None:
+    assert "rehearsing the start" in printed
+    assert "rehearsal could not verify" not in printed, "the rehearsal must be conclusive"

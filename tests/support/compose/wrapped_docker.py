@@ -1,0 +1,128 @@
+"""Wrappers around `docker` and `sync` that log Shardlift's calls, and inject failures or actions of the user."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import time
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+
+from tests.support.compose.docker_engine import find_programs
+from tests.support.compose.projects import Project
+from tests.support.quick_start import Shardlift
+from tests.support.real_hosts.installed_agent import INJECTED
+
+# A call is named after its verb: `stop`, `up:--no-start`, `helper:keep`, `write:file`. The place of a change includes
+# the two changes before it. That of a read includes only the last stop or start. The relay and `info` are left alone.
+_WRAPPER = r"""#!/bin/sh
+name=$1 previous= changes=yes
+case ${0##*/}:$1 in
+sync:*.json.new) name=write:state ;;
+sync:*/.shardlift.*) name=write:file ;;
+sync:* | docker:exec | docker:logs | docker:info) exec REAL "$@" ;;
+docker:ps) test "$3" != --latest || exec REAL "$@" ;;
+esac
+for word; do
+    case $1:$previous:$word in
+    run:shardlift-host:*) name=helper:$word ;;
+    compose:*:config | compose:*:build | compose:*:--dry-run) name=$word && break ;;
+    compose:up:*) name=up:$word ;;
+    esac
+    previous=$word
+done
+case $name in config | --dry-run | ps | inspect | image* | top | diff | cp | run | volume) changes= ;; esac
+case $name in helper:store-image | load) sleep 0.3 ;; esac  # the end of a pipe comes second
+(
+    umask 0 && cd STATE && flock 9 || exit
+    place="$(tail -n 2 changes 2>/dev/null | tr '\n' ' ')$name"
+    test -n "$changes" || place="$(grep -sxe stop -e start changes | tail -n 1) $name"
+    test -z "$changes" || echo "$name" >>changes
+    test -e fault && read -r mode trigger <fault || exit 0
+    case $mode in
+    step) test -z "$changes" || echo "$name" >waiting; while test -e waiting; do sleep 0.02; done; exit 0 ;;
+    pause) test "$name" != "$trigger" || { : >failed; while test -e fault; do sleep 0.05; done; }; exit 0 ;;
+    once) test -n "$changes" && test ! -e failed || exit 0 ;;
+    esac
+    if test -e failed; then
+        grep -qxe "$name" failed || exit 0
+    else
+        ! grep -qsxe "$mode $place" places skipped && echo "$mode $place" >>places || exit 0
+    fi
+    echo "$name" >>failed
+    echo 'Error response from daemon: INJECTED' >&2
+    exit 1
+) 9<STATE && exec REAL "$@"
+"""
+
+
+@dataclass(frozen=True)
+class WrappedDocker:
+    """A sweep uses it like `InstalledAgent`. There is only one host, so the methods ignore that argument."""
+
+    project: Project
+
+    @property
+    def _state(self) -> Path:
+        return self.project.directory.with_name("wrapper")
+
+    def install(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        """Put the wrappers into the path of all later commands and servers."""
+        programs = self.project.directory.with_name("bin")
+        programs.mkdir()
+        self._state.mkdir()
+        self._state.chmod(0o777)  # files are written as their owner
+        for name, real in (("docker", find_programs() / "usr/bin/docker"), ("sync", shutil.which("sync"))):
+            text = _WRAPPER.replace("REAL", str(real)).replace("STATE", str(self._state)).replace("INJECTED", INJECTED)
+            (programs / name).write_text(text)
+            (programs / name).chmod(0o755)
+        monkeypatch.setenv("PATH", f"{programs}:{os.environ['PATH']}")
+
+    def inject(self, _host: str, *, permanent: bool) -> None:
+        """Fail the first call at a new place. `permanent`: also later calls of its name. Otherwise, spare reads."""
+        self._set_fault("permanent" if permanent else "once")
+
+    def pause_before(self, call: str) -> None:
+        """Let the first call of this name wait until `repair`."""
+        self._set_fault(f"pause {call}")
+
+    def step_through(self, process: Shardlift) -> Iterator[str]:
+        """Yield the name of each call that changes something, while it waits. Call `pause_always` first."""
+        waiting = self._state / "waiting"
+        while process.poll() is None:
+            if waiting.exists() and (name := waiting.read_text().strip()):
+                yield name
+                waiting.unlink()
+            time.sleep(0.02)
+
+    def pause_always(self) -> None:
+        self._set_fault("step")
+
+    @property
+    def has_triggered(self) -> bool:
+        return (self._state / "failed").exists()
+
+    def repair(self, _host: str = "") -> int:
+        (self._state / "fault").unlink(missing_ok=True)
+        return len((self._state / "failed").read_text().split()) if self.has_triggered else 0
+
+    def wait_for_cleanup(self, _host: str = "") -> None:
+        """Wait until the cleanup that follows a successful task has run, or a call has failed."""
+        self.project.wait_for(lambda: self.has_triggered or self.project.is_idle(), 120)
+
+    def list_places(self) -> list[str]:
+        """Return the places at which a call has failed, each with its mode."""
+        return (self._state / "places").read_text().splitlines()
+
+    def skip_once(self) -> None:
+        """Inject no single failure at the place of the last permanent one."""
+        with (self._state / "skipped").open("a") as file:
+            file.write(self.list_places()[-1].replace("permanent", "once") + "\n")
+
+    def _set_fault(self, fault: str) -> None:
+        for name in ("changes", "failed"):
+            (self._state / name).unlink(missing_ok=True)
+        (self._state / "fault").write_text(f"{fault}\n")

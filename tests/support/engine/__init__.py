@@ -1,0 +1,1 @@
+"""Real engine nodes on this machine, and the services around them."""

@@ -1,0 +1,42 @@
+"""A server that kills itself at certain events: `python -m tests.support.engine.crashing_serve HOME POINTS`.
+
+POINTS is a file with a JSON list of [what, node, order]. The server removes each event from the list, and dies once.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+import sqlite3
+import sys
+from contextlib import closing
+from pathlib import Path
+
+from shardlift.config.settings import Settings
+from shardlift.execution.executor import Event
+from shardlift.server.serve import run
+from shardlift.text.logs import configure_logs
+
+
+def main(home: Path, points: Path) -> int:
+    def crash(event: Event) -> None:
+        left = json.loads(points.read_text())
+        point = [event.what, event.node, event.order]
+        if point in left:
+            left.remove(point)
+            points.write_text(json.dumps(left))
+            os.kill(os.getpid(), signal.SIGKILL)
+
+    configure_logs()
+    return run(Settings(home=home, port=0), observer=crash)
+
+
+def end_leases(home: Path) -> None:
+    """End the cluster leases of a dead server, as time would do. Or each next server would wait for that."""
+    with closing(sqlite3.connect(home / "shardlift.db", timeout=60)) as database, database:
+        database.execute("UPDATE cluster SET lease_until = 0")
+
+
+if __name__ == "__main__":
+    sys.exit(main(Path(sys.argv[1]), Path(sys.argv[2])))

@@ -1,0 +1,92 @@
+"""Engines that are as complete as the public repositories allow. The test archives have almost no modules.
+
+OpenSearch gets all modules, a bundled JDK, and the plugins security, job-scheduler and k-NN. Elasticsearch 6.8.23 is
+the vendor's own distribution, with X-Pack.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+import subprocess
+import zipfile
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+
+from tests.support import needs
+from tests.support.engine.secured import fetch
+from tests.support.real_hosts.base import cache, complete, digest_of
+
+OPENSEARCH_2, OPENSEARCH_3, ELASTICSEARCH_6 = "opensearch:2.19.1", "opensearch:3.5.0", "elasticsearch:6.8.23"
+_JDKS = {OPENSEARCH_2: "21.0.10", OPENSEARCH_3: "25.0.2"}
+# Two plugins were not published for 3.5.0. Those of 3.4.0 work, once their descriptors have the new version.
+_PLUGINS = {
+    OPENSEARCH_2: {"security": "2.19.1.0", "job-scheduler": "2.19.1.0", "knn": "2.19.1.0"},
+    OPENSEARCH_3: {"security": "3.4.0.0", "job-scheduler": "3.4.0.0", "knn": "3.5.0.0"},
+}
+_DOWNLOAD_S = 900
+
+
+def unpack(reference: str, folder: Path) -> Path:
+    """Copy the engine there. Its files are hard links to a shared copy: replace them, never change them."""
+    engine = folder / reference.partition(":")[2]
+    return Path(shutil.copytree(prepare(reference), engine, copy_function=os.link, symlinks=True))
+
+
+def prepare(reference: str) -> Path:
+    """Return the shared copy. The first call downloads it."""
+    build = _build_elasticsearch if reference == ELASTICSEARCH_6 else _build_opensearch
+    return _cached(reference, partial(build, reference)) / "engine"
+
+
+def _cached(name: str, build: Callable[[Path], None]) -> Path:
+    return complete(cache() / f"full-{re.sub('[.:=]', '-', name)}-{digest_of(Path(__file__))}", build)
+
+
+def _build_opensearch(reference: str, folder: Path) -> None:
+    version = reference.partition(":")[2]
+    engine = _extract_engine(fetch("org.opensearch.distribution.integ-test-zip", "opensearch", version, "zip"), folder)
+    # conda-forge builds the core as a snapshot version, so only its modules are used.
+    for module in (_install(f"opensearch={version}", folder) / "libexec/opensearch/modules").iterdir():
+        if not module.name.startswith("test-") and not (engine / "modules" / module.name).exists():
+            shutil.copytree(module, engine / "modules" / module.name)
+    jdk = _install(f"openjdk={_JDKS[reference]}", folder) / "lib/jvm"
+    shutil.copytree(jdk, engine / "jdk", ignore=shutil.ignore_patterns("jmods", "src.zip", "man", "include"))
+    shutil.rmtree(folder / "conda")
+    for name, release in _PLUGINS[reference].items():
+        plugin = engine / "plugins" / f"opensearch-{name}"
+        _extract(fetch("org.opensearch.plugin", plugin.name, release, "zip"), plugin)
+        descriptor = plugin / "plugin-descriptor.properties"
+        descriptor.write_text(descriptor.read_text().replace(f"version={release[:-2]}", f"version={version}"))
+
+
+def _build_elasticsearch(reference: str, folder: Path) -> None:
+    archive = fetch("org.elasticsearch.distribution.zip", "elasticsearch", reference.partition(":")[2], "zip")
+    engine = _extract_engine(archive, folder)
+    shutil.copytree(_install("openjdk=11", folder) / "lib/jvm", engine / "jdk", ignore=shutil.ignore_patterns("jmods"))
+    shutil.rmtree(folder / "conda")
+
+
+def _install(package: str, folder: Path) -> Path:
+    prefix = folder / "conda" / package.partition("=")[0]
+    command = [needs.micromamba(), "create", "-qy", "-r", folder / "conda/root", "-p", prefix, "-c", "conda-forge"]
+    subprocess.run(
+        [*map(str, command), "--no-deps", package], check=True, timeout=_DOWNLOAD_S, stdout=subprocess.DEVNULL
+    )
+    return prefix
+
+
+def _extract_engine(archive: Path, folder: Path) -> Path:
+    _extract(archive, folder)
+    (top,) = folder.iterdir()
+    return top.rename(folder / "engine")
+
+
+def _extract(archive: Path, folder: Path) -> None:
+    """Extract a .zip file so that all users can read it, and run its programs."""
+    with zipfile.ZipFile(archive) as opened:
+        for entry in opened.infolist():
+            path = Path(opened.extract(entry, folder))
+            path.chmod(0o755 if entry.is_dir() or entry.external_attr >> 16 & 0o100 else 0o644)

@@ -1,0 +1,27 @@
+"""A plugin for Elasticsearch that only knows the settings of mounted indices."""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+from pathlib import Path
+
+from tests.support.engine.secured import fetch
+
+_SOURCE = Path(__file__).with_name("MountSettings.java")
+
+
+def install(engine: Path, java: Path, version: str) -> None:
+    plugin, compiler = engine / "plugins" / "mount-settings", fetch("org.eclipse.jdt", "ecj", "3.42.0", "jar")
+    libraries = ":".join(map(str, (engine / "lib").glob("*.jar")))
+    subprocess.run(
+        [java / "bin/java", "-XX:TieredStopAtLevel=1", "-jar", compiler, "-17", "-proc:none", "-nowarn",
+         "-cp", libraries, "-d", plugin / "classes", _SOURCE],
+        check=True, timeout=120,
+    )  # fmt: skip
+    Path(shutil.make_archive(str(plugin / plugin.name), "zip", plugin / "classes")).rename(plugin / "mounts.jar")
+    shutil.rmtree(plugin / "classes")
+    (plugin / "plugin-descriptor.properties").write_text(
+        f"name={plugin.name}\ndescription=settings of mounted indices\nversion={version}\n"
+        f"elasticsearch.version={version}\njava.version=17\nclassname={_SOURCE.stem}\n"
+    )

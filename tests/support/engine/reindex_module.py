@@ -1,0 +1,62 @@
+"""The engines' module `reindex`, which the archives of the tests lack. Its parts are Maven artifacts."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import tempfile
+from pathlib import Path
+
+from jgo.maven import MavenContext
+
+from shardlift.images.catalogue import Catalogue
+from shardlift.images.store import ImageStore
+from shardlift.model import EngineKind
+from tests.support.engine.cluster import linked_images
+
+_CLASSES = {
+    EngineKind.ELASTICSEARCH: "org.elasticsearch.reindex.ReindexPlugin",
+    EngineKind.OPENSEARCH: "org.opensearch.index.reindex.ReindexPlugin",
+}
+# The module can also read from another cluster, and does not start without a client for that.
+_HTTP = (
+    ("org.apache.httpcomponents", "httpclient", "4.5.14"),
+    ("org.apache.httpcomponents", "httpcore", "4.4.16"),
+    ("org.apache.httpcomponents", "httpcore-nio", "4.4.16"),
+    ("org.apache.httpcomponents", "httpasyncclient", "4.1.5"),
+)
+
+
+def images_with_reindex(home: Path, reference: str) -> Path:
+    """Return a folder of images with this one, as its full distribution has it: with `_reindex`."""
+    images = linked_images(home, reference)
+    image = Catalogue(images).find(reference)
+    add_reindex(ImageStore(images).engine_path(image.id), reference)
+    return images
+
+
+def add_reindex(folder: Path, reference: str) -> None:
+    """Install the module into an unpacked engine."""
+    engine, version = reference.split(":")
+    module = folder / "modules" / "reindex"
+    module.mkdir()
+    context = MavenContext(repo_cache=Path(tempfile.gettempdir()) / f"shardlift-test-maven-{os.getuid()}")
+    own = (
+        (f"org.{engine}.plugin", "reindex-client", version),
+        (f"org.{engine}", f"{engine}-ssl-config", version),
+        (f"org.{engine}.client", f"{engine}-rest-client", version),
+    )
+    for group, name, number in (*own, *_HTTP):
+        jar = context.project(group, name).at_version(number).artifact(packaging="jar").resolve()
+        shutil.copy(jar, module)
+    lines = {
+        "description": "reindex",
+        "name": "reindex",
+        "version": version,
+        "classname": _CLASSES[EngineKind(engine)],
+        "java.version": "1.8",
+        f"{engine}.version": version,
+    }
+    (module / "plugin-descriptor.properties").write_text("".join(f"{key}={value}\n" for key, value in lines.items()))
+    for path in (module, *module.iterdir()):
+        path.chmod(0o755 if path.is_dir() else 0o644)

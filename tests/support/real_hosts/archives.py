@@ -1,0 +1,194 @@
+"""Run the cluster `books` as Elasticsearch 8.19, from archives or from packages, with TLS, passwords and roles.
+
+The layout of archives is the one that docs/hosts.md asks for: /opt/elasticsearch is a link to the folder of the
+version. The cluster has a plugin that archives and packages lack.
+"""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+import tempfile
+from collections.abc import Mapping
+from datetime import UTC, datetime
+from functools import partial
+from pathlib import Path
+
+from shardlift.engine import roles
+from shardlift.model import EngineKind
+from tests.support.engine.secured import ADMIN, LOGIN, bcrypt
+from tests.support.real_hosts import base, books, packages
+from tests.support.real_hosts.books import HOSTS, Books, create, make
+from tests.support.real_hosts.packages import ELASTICSEARCH_PLUGIN as PLUGIN
+from tests.support.real_hosts.rack import Rack, address
+
+VERSION, TARGET = "8.19.0", "9.2.4"
+_ARCHIVE, TARGET_ARCHIVE = (packages.archive_name("elasticsearch", version) for version in (VERSION, TARGET))
+_SETTINGS = {
+    "cluster.name": "books",
+    "discovery.seed_hosts": [address(name) for name in HOSTS],
+    "cluster.initial_master_nodes": list(HOSTS),
+    "path.data": "/var/lib/elasticsearch",
+    "path.logs": "/var/log/elasticsearch",
+    "xpack.security.enabled": True,
+    **{
+        f"xpack.security.{layer}.ssl.{key}": value
+        for layer in ("transport", "http")
+        for key, value in {
+            "enabled": True,
+            "certificate": "certs/node.pem",
+            "key": "certs/node.key",
+            "certificate_authorities": "certs/ca.pem",
+        }.items()
+    },
+}
+_UNIT = """\
+[Unit]
+Description=Elasticsearch from an archive
+After=network-online.target
+
+[Service]
+User=elasticsearch
+Group=elasticsearch
+Environment=ES_PATH_CONF=/etc/elasticsearch ES_JAVA_HOME=/srv/share/jdk
+WorkingDirectory=/var/lib/elasticsearch
+ExecStart=/opt/elasticsearch/bin/elasticsearch
+LimitNOFILE=65535
+SuccessExitStatus=143
+
+[Install]
+WantedBy=multi-user.target
+"""
+_PLUGIN = f"""
+sudo python3 -m zipfile -e /srv/share/archives/{PLUGIN}-{VERSION}.zip HOME/plugins/{PLUGIN}
+"""
+_IN_PACKAGE = _PLUGIN.replace("HOME", "/usr/share/elasticsearch")
+_INSTALL = f"""
+set -e
+sudo useradd --system --user-group --no-create-home --shell /usr/sbin/nologin elasticsearch
+sudo tar -xzf /srv/share/archives/{_ARCHIVE} -C /opt --no-same-owner
+sudo ln -s elasticsearch-{VERSION} /opt/elasticsearch
+{_PLUGIN.replace("HOME", "/opt/elasticsearch")}
+sudo install -d -o elasticsearch -g elasticsearch -m 750 /var/lib/elasticsearch /var/log/elasticsearch \\
+    /opt/elasticsearch/logs
+sudo cp -r /opt/elasticsearch/config /etc/elasticsearch
+sudo tar -x -C /etc/elasticsearch
+sudo mv /etc/elasticsearch/elasticsearch.service /etc/systemd/system/
+sudo chown -R elasticsearch: /etc/elasticsearch; sudo chmod -R go= /etc/elasticsearch
+sudo systemctl enable -q --now --no-block elasticsearch
+"""
+# As everyone does it: no link, and all files of the node are in the engine's folder, which belongs to its user.
+_INSTALL_INSIDE = f"""
+set -e
+home=/opt/elasticsearch-{VERSION}
+sudo useradd --system --user-group --no-create-home --shell /usr/sbin/nologin elasticsearch
+sudo tar -xzf /srv/share/archives/{_ARCHIVE} -C /opt --no-same-owner
+{_PLUGIN.replace("HOME", "$home")}
+sudo tar -x -C $home/config
+sudo sed -i '/^path\\./d' $home/config/elasticsearch.yml
+sudo sed "/^Environment=/d; s,/opt/elasticsearch/,$home/,; /^WorkingDirectory/d" \
+    $home/config/elasticsearch.service | sudo tee /etc/systemd/system/elasticsearch.service
+sudo rm $home/config/elasticsearch.service
+sudo ln -s $home/config /etc/elasticsearch # only for the tests, which look for it there
+sudo chown -R elasticsearch: $home; sudo chmod -R go= $home/config
+sudo systemctl enable -q --now --no-block elasticsearch
+"""
+# A first installation generates certificates, and stores their passwords in the keystore. The cluster has its own.
+DISCARD_GENERATED_SECURITY = """
+sudo rm -r /etc/elasticsearch/certs /etc/elasticsearch/elasticsearch.keystore
+sudo /usr/share/elasticsearch/bin/elasticsearch-keystore create
+"""
+# As Elastic's manual says. Root owns the folder of the configuration. On h1, the keystore has a password.
+_INSTALL_PACKAGE = f"""
+set -e
+if test $(hostname) = h1; then
+    sudo cp /srv/share/rpm-elastic/elasticsearch.repo /etc/yum.repos.d/
+    sudo dnf -qy --enablerepo=elasticsearch install elasticsearch-{VERSION} >/dev/null 2>&1
+    environment=/etc/sysconfig/elasticsearch
+else
+    echo 'deb [trusted=yes] file:/srv/share/repo-elastic ./' | sudo tee /etc/apt/sources.list.d/elastic.list
+    sudo apt-get -qq update
+    sudo apt-get -qqy install elasticsearch={VERSION} >/dev/null 2>&1
+    environment=/etc/default/elasticsearch
+fi
+{_IN_PACKAGE}
+{DISCARD_GENERATED_SECURITY}
+sudo tar -x --no-same-owner -C /etc/elasticsearch
+sudo rm /etc/elasticsearch/elasticsearch.service
+sudo chown -R root:elasticsearch /etc/elasticsearch
+sudo chmod -R u=rwX,g=rwX,o= /etc/elasticsearch
+sudo chmod g-w+s /etc/elasticsearch
+echo RESTART_ON_UPGRADE=true | sudo tee -a $environment
+if test $(hostname) = h1; then
+    echo secret | sudo install -g elasticsearch -m 640 /dev/stdin /etc/elasticsearch.secret
+    printf 'secret\\nsecret\\n' | sudo /usr/share/elasticsearch/bin/elasticsearch-keystore passwd
+    sudo chown root:elasticsearch /etc/elasticsearch/elasticsearch.keystore
+    echo ES_KEYSTORE_PASSPHRASE_FILE=/etc/elasticsearch.secret | sudo tee -a $environment
+fi
+sudo systemctl enable -q --now --no-block elasticsearch
+"""
+
+
+def open_archive_books(rack: Rack) -> Books:
+    """Return the cluster on the hosts of this rack, as new. This process must be on the hosts' network."""
+    sources = [Path(str(module.__file__)) for module in (base, packages, roles, books, sys.modules[__name__])]
+    month = f"{datetime.now(UTC):%Y-%m}"  # the certificates last for 90 days
+
+    def fill(folder: Path) -> None:
+        make(Books(rack, folder, "elasticsearch", VERSION), partial(install_by, _INSTALL))
+
+    packages.archives()
+    made = Books(rack, base.shared(f"archive-{month}", sources, fill), "elasticsearch", VERSION)
+    made.ready()
+    return made
+
+
+def make_inside_books(rack: Rack, folder: Path) -> Books:
+    """Create the cluster on new hosts, with configuration and data in the engine's folder. Nobody saves it."""
+    packages.archives()
+    return _made(rack, folder, _INSTALL_INSIDE)
+
+
+def make_package_books(rack: Rack, folder: Path, *, plugin: bool = True) -> Books:
+    """Create the cluster from packages on new hosts: h1 has dnf, the others apt. Nobody saves it.
+
+    `plugin`: the nodes have one that is not the vendor's.
+    """
+    for prepare in (packages.archives, packages.elastic_debs, packages.elastic_rpms):
+        prepare()
+    return _made(rack, folder, _INSTALL_PACKAGE if plugin else _INSTALL_PACKAGE.replace(_IN_PACKAGE, ""))
+
+
+def _made(rack: Rack, folder: Path, script: str) -> Books:
+    made = Books(rack, folder, "elasticsearch", VERSION)
+    for name in HOSTS:
+        rack.join(name)
+        rack.renew(name)
+        rack.boot(name)
+    create(made, partial(install_by, script))
+    return made
+
+
+def install_by(
+    script: str, rack: Rack, name: str, certs: Path, java: str, *, more: Mapping[str, object] | None = None
+) -> None:
+    """Run the script on a host. It gets the node's configuration as an archive, with `more` settings, and starts it."""
+    with tempfile.TemporaryDirectory() as temporary:
+        config = Path(temporary)
+        for folder in ("certs", "jvm.options.d"):
+            (config / folder).mkdir()
+        for file, source in (("ca.pem", "ca.pem"), ("node.pem", f"{name}.pem"), ("node.key", f"{name}.key")):
+            (config / "certs" / file).write_bytes((certs / source).read_bytes())
+        settings = {"node.name": name, "network.host": address(name), **_SETTINGS, **(more or {})}
+        lines = [f"{key}: {json.dumps(value)}\n" for key, value in settings.items()]
+        (config / "elasticsearch.yml").write_text("".join(lines))
+        (config / "jvm.options.d/heap.options").write_text(java)
+        logins = {ADMIN: "superuser", LOGIN: "shardlift"}
+        (config / "users").write_text("".join(f"{user}:{bcrypt(secret)}\n" for user, secret in logins))
+        (config / "users_roles").write_text("".join(f"{role}:{user}\n" for (user, _), role in logins.items()))
+        role = roles.role_of(EngineKind.ELASTICSEARCH, upgrades=True)
+        (config / "roles.yml").write_text(json.dumps({"shardlift": role}))
+        (config / "elasticsearch.service").write_text(_UNIT)
+        archive = subprocess.run(["tar", "c", "-C", config, "."], stdout=subprocess.PIPE, check=True)
+        rack.run(name, script, archive.stdout)

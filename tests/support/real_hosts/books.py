@@ -1,0 +1,266 @@
+"""Run the cluster `books` on the hosts h1, h2 and h3: OpenSearch 2.19.4 with TLS, passwords and roles.
+
+No part of Shardlift creates it: apt installs the packages, and a plain script writes the configuration.
+
+python -m tests.support.real_hosts.books    (re)create the cluster on the hosts that `python -m tests.support.real_hosts.rack up 3` has booted
+
+The first run installs the cluster and saves the hosts' disks. Later runs only boot hosts with copies of these disks.
+"""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+from functools import partial
+from pathlib import Path
+
+import httpx
+
+from shardlift.engine import roles
+from shardlift.model import EngineKind
+from tests.support.engine.secured import ADMIN, LOGIN, bcrypt
+from tests.support.fake_hosts.certificates import Authority, trusting
+from tests.support.real_hosts import base, packages
+from tests.support.real_hosts.rack import Rack, address, own_rack
+
+HOSTS = ("h1", "h2", "h3")
+SPARE = "h4"  # it has no engine
+VERSION = "2.19.4"
+_GREEN_S = 900  # on a busy machine, three nodes took 250 s
+_SETTINGS = {
+    "cluster.name": "books",
+    "discovery.seed_hosts": [address(name) for name in HOSTS],
+    "cluster.initial_cluster_manager_nodes": list(HOSTS),
+    "path.data": "/var/lib/opensearch",
+    "path.logs": "/var/log/opensearch",
+    # The hosts pretend a high vm.max_map_count, but the unit of OpenSearch 3 has a /proc of its own.
+    "node.store.allow_mmap": False,
+    **{
+        f"plugins.security.ssl.{layer}.{key}_filepath": f"certs/{file}"
+        for layer in ("transport", "http")
+        for key, file in (("pemcert", "node.pem"), ("pemkey", "node.key"), ("pemtrustedcas", "ca.pem"))
+    },
+    "plugins.security.ssl.transport.resolve_hostname": False,  # the certificates have only addresses
+    "plugins.security.ssl.http.enabled": True,
+    "plugins.security.authcz.admin_dn": ["CN=admin"],
+    "plugins.security.nodes_dn": ["CN=h*"],
+    "plugins.security.restapi.roles_enabled": ["all_access"],
+    "plugins.security.allow_default_init_securityindex": True,  # the first node stores the users and roles below
+}
+# Nodes boot with less processor time if they use the quick compiler alone.
+JAVA = """\
+-Xms512m
+-Xmx512m
+-XX:TieredStopAtLevel=1
+"""
+# An archive of the engine's classes saves time, too. The JVM writes it when a node stops for the first time, and that
+# takes as long as two boots save.
+_ARCHIVE = """\
+-XX:+AutoCreateSharedArchive
+-XX:SharedArchiveFile=/var/lib/{engine}/classes.jsa
+"""
+# The package adds no demo configuration, because it finds security settings.
+INSTALL = r"""
+set -e
+sudo mkdir /etc/opensearch
+sudo tar x -C /etc/opensearch
+sudo apt-get -qq update
+sudo apt-get -qqy -o Dpkg::Options::=--force-confold install opensearch=VERSION >/dev/null 2>&1
+sudo find /etc/opensearch -name '*.dpkg-dist' -delete
+sudo chown -R opensearch: /etc/opensearch; sudo chmod -R go= /etc/opensearch
+sudo systemctl enable -q --now --no-block opensearch
+""".replace("VERSION", VERSION)
+
+
+# Gets a host, the folder with all certificates and the options for Java, and starts the node there.
+Install = Callable[[Rack, str, Path, str], None]
+
+
+@dataclass(frozen=True)
+class Books:
+    """The cluster: its hosts, and the folder with its certificates and the disks that it starts from.
+
+    `engine` is also the name of its systemd unit. `hosts`: those with a node, which has the name of its host.
+    """
+
+    rack: Rack
+    saved: Path
+    engine: str = "opensearch"
+    version: str = VERSION
+    url: str = f"https://{address(HOSTS[0])}:9200"
+    hosts: tuple[str, ...] = HOSTS
+
+    @property
+    def ca(self) -> Path:
+        """The authority's certificate. Beside it, admin.pem and admin.key let a client in as the administrator."""
+        return self.saved / "certs" / "ca.pem"
+
+    def call(
+        self, method: str, path: str, body: object = None, login: tuple[str, str] = ADMIN, host: str = HOSTS[0]
+    ) -> httpx.Response:
+        """Call the REST API of a host. This process must be on the hosts' network."""
+        tls, limits = trusting(self.ca), httpx.Timeout(60, connect=5)
+        url = f"https://{address(host)}:9200{path}"
+        return httpx.request(method, url, json=body, auth=login, verify=tls, timeout=limits)
+
+    @property
+    def discovery(self) -> dict[str, object]:
+        """The settings with which exactly these hosts form an OpenSearch cluster."""
+        return {
+            "discovery.seed_hosts": [address(name) for name in self.hosts],
+            "cluster.initial_cluster_manager_nodes": list(self.hosts),
+        }
+
+    def is_new(self) -> bool:
+        """Return whether the cluster is green, runs its first version, and has neither settings nor data."""
+        health = f"/_cluster/health?wait_for_status=green&wait_for_nodes={len(self.hosts)}&timeout=1s"
+        try:
+            return (
+                all(self.call("GET", health, host=name).is_success for name in self.hosts)
+                and self.call("GET", "/_cat/nodes?h=version").text.split() == [self.version] * len(self.hosts)
+                and not any(self.call("GET", "/_cluster/settings").json().values())
+                and self.call("HEAD", "/books").status_code == httpx.codes.NOT_FOUND
+            )
+        except httpx.HTTPError:
+            return False
+
+    def ready(self) -> None:
+        """Return when the cluster is as new. If a test has upgraded or damaged it, reset it."""
+        if not self.is_new():
+            self.reset()
+
+    def reset(self) -> None:
+        """Give the hosts the disks of the new cluster, and boot them. All data and changes since then are gone."""
+        self.boot(saved=True)
+        self.wait()
+
+    def boot(self, *, saved: bool) -> None:
+        """Boot the hosts with new disks. `saved`: those with a node get the disks of the new cluster.
+
+        Otherwise, hosts without a node stay powered off.
+        """
+        clear_spare(self.rack)
+        names = [name for name in HOSTS if (self.rack.home / name).exists()]
+        for name in names:
+            self.rack.join(name)
+            self.rack.renew(name, self.saved / name if saved and name in self.hosts else None)
+        names = names if saved else list(self.hosts)
+        for name in names:
+            self.rack.boot(name, wait=False)
+        for name in names:
+            self.rack.wait(name)
+
+    def wait(self) -> None:
+        """Wait until the cluster is as new, and all units are active."""
+        limit = time.monotonic() + _GREEN_S
+        while not self.is_new():
+            if time.monotonic() > limit:
+                log = self.rack.run(HOSTS[0], f"sudo tail -n 30 /var/log/{self.engine}/books.log")
+                raise RuntimeError(f"the cluster was not green within {_GREEN_S} s; the log of {HOSTS[0]} ends: {log}")
+            time.sleep(0.5)
+        for name in self.hosts:
+            self.rack.run(name, f"timeout 60 sh -c 'until systemctl -q is-active {self.engine}; do sleep 0.2; done'")
+
+
+def clear_spare(rack: Rack) -> None:
+    """Switch the spare host off, and empty its disk. A node may run there, and would join the next cluster."""
+    if (rack.home / SPARE).exists():
+        rack.renew(SPARE)
+
+
+def open_books(rack: Rack) -> Books:
+    """Return the cluster on the hosts of this rack, as new. This process must be on the hosts' network."""
+    sources = [*packages.SOURCES, *(Path(str(module.__file__)) for module in (base, roles, sys.modules[__name__]))]
+    month = f"{datetime.now(UTC):%Y-%m}"  # the certificates last for 90 days
+    books = Books(rack, base.shared(f"books-{month}", sources, partial(_make, rack)))
+    books.ready()
+    return books
+
+
+def _make(rack: Rack, folder: Path) -> None:
+    make(Books(rack, folder), install)
+
+
+def create(books: Books, install: Install, java: str = JAVA) -> None:
+    """Create the cluster on new hosts, and wait for it."""
+    rack, certs = books.rack, books.saved / "certs"
+    certs.mkdir()
+    authority = Authority(certs)
+    authority.issue("admin")
+    for name in (*HOSTS, SPARE):
+        authority.issue(name, address=address(name))
+        authority.issue(f"{name}-renewed", address=address(name))
+        authority.issue(f"{name}-expired", datetime.now(UTC) - timedelta(days=1), address=address(name))
+    for name in books.hosts:
+        install(rack, name, certs, java)
+    books.wait()
+
+
+def make(books: Books, install: Install) -> None:
+    """Create the cluster on the hosts, stop it, and save the hosts' disks."""
+    rack, folder = books.rack, books.saved
+    books.boot(saved=False)
+    create(books, install, JAVA + _ARCHIVE.format(engine=books.engine))
+    for name in books.hosts:
+        rack.run(name, f"sudo systemctl stop --no-block {books.engine}")
+    for name in books.hosts:
+        # Hosts see their saved disk below a new one. There, an old lock file changes when the engine opens it.
+        stop = f"sudo systemctl stop {books.engine} && sudo find /var/lib/{books.engine} -name '*.lock' -delete"
+        rack.run(name, stop)
+        # It has done its work.
+        rack.run(name, f"sudo sed -i /AutoCreate/d /etc/{books.engine}/jvm.options.d/heap.options")
+        rack.kill(name)
+        subprocess.run(["mv", rack.home / name / "disk", folder / name], check=True)
+
+
+def install(
+    rack: Rack, name: str, certs: Path, java: str, *, more: Mapping[str, object] | None = None, script: str = INSTALL
+) -> None:
+    """Install the package on a host, with its configuration and `more` settings, and start the node."""
+    with tempfile.TemporaryDirectory() as temporary:
+        config = Path(temporary)
+        for folder in ("certs", "jvm.options.d", "opensearch-security"):
+            (config / folder).mkdir()
+        for file, source in (("ca.pem", "ca.pem"), ("node.pem", f"{name}.pem"), ("node.key", f"{name}.key")):
+            (config / "certs" / file).write_bytes((certs / source).read_bytes())
+        settings = {"node.name": name, "network.host": address(name), **_SETTINGS, **(more or {})}
+        lines = [f"{key}: {json.dumps(value)}\n" for key, value in settings.items()]
+        (config / "opensearch.yml").write_text("".join(lines))
+        (config / "jvm.options.d/heap.options").write_text(java)
+        for file, content in security().items():
+            (config / "opensearch-security" / file).write_text(json.dumps(content))
+        archive = subprocess.run(["tar", "c", "-C", config, "."], stdout=subprocess.PIPE, check=True)
+        rack.run(name, script, archive.stdout)
+
+
+def security() -> dict[str, dict[str, object]]:
+    """Return the files of users and roles: an administrator, and LOGIN with the role that upgrades need."""
+    return {
+        "internal_users.yml": {
+            "_meta": {"type": "internalusers", "config_version": 2},
+            ADMIN[0]: {"hash": bcrypt(ADMIN[1]), "backend_roles": ["admin"]},
+            LOGIN[0]: {"hash": bcrypt(LOGIN[1]), "opendistro_security_roles": ["shardlift"]},
+        },
+        "roles.yml": {
+            "_meta": {"type": "roles", "config_version": 2},
+            "shardlift": roles.role_of(EngineKind.OPENSEARCH, upgrades=True),
+        },
+    }
+
+
+def main() -> None:
+    """Create or reset the cluster on the running rack."""
+    rack = own_rack()
+    with rack.network():
+        books = open_books(rack)
+    print(f"{books.url}\nCA: {books.ca}\nlogins: {':'.join(ADMIN)} {':'.join(LOGIN)}")
+
+
+if __name__ == "__main__":
+    main()

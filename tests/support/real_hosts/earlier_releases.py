@@ -1,0 +1,84 @@
+"""Run commands of an earlier Shardlift release, without a server."""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from functools import cache
+from pathlib import Path
+
+from shardlift.model import SubStep
+from tests.support.engine.crashing_serve import end_leases
+from tests.support.real_hosts.books import HOSTS
+from tests.support.real_hosts.rack import PROJECT
+from tests.support.real_hosts.upgrades import UPGRADE_S
+
+COMMITS = ("3e474f9c", "1f3a1b29", "46806acb")
+
+
+@cache
+def install_earlier_release(commit: str) -> str:
+    """Return the directory of the release."""
+    return subprocess.check_output([sys.executable, PROJECT / "tools/earlier_release.py", commit], text=True).strip()
+
+
+def install_earlier_releases() -> None:
+    """Install all releases in advance. The first installation needs a network, which the hosts do not have."""
+    for commit in COMMITS:
+        install_earlier_release(commit)
+
+
+@dataclass(frozen=True)
+class EarlierRelease:
+    commit: str
+    home: Path
+
+    def run(self, *words: str, code: int = 0) -> str:
+        """Run a command that must exit with this code, and return its output."""
+        return self._run_module("shardlift", *words, code=code)
+
+    def run_until(self, text: str, *words: str) -> None:
+        """Kill a command as soon as it prints this text."""
+        with self._start("shardlift", *words) as process:
+            assert process.stdout is not None
+            printed = ""
+            while text not in printed:
+                line = process.stdout.readline()
+                assert line, printed
+                printed += line
+
+    def crash_after(self, step: SubStep) -> None:
+        """Run the current task until this sub-step has taken effect on one node, but is not yet recorded."""
+        points = self.home / "crashes.json"
+        points.write_text(json.dumps([["acted", host, step] for host in HOSTS]))
+        # The module comes from the earlier release's checkout, which has it at this path.
+        self._run_module("tests.engine.crashing_serve", str(self.home), str(points), code=-signal.SIGKILL)
+
+    def _run_module(self, *words: str, code: int) -> str:
+        with self._start(*words) as process:
+            printed, _ = process.communicate(timeout=UPGRADE_S)
+        assert process.returncode == code, printed
+        return printed
+
+    @contextmanager
+    def _start(self, *words: str) -> Iterator[subprocess.Popen[str]]:
+        with subprocess.Popen(
+            [".venv/bin/python", "-m", *words],
+            cwd=install_earlier_release(self.commit),
+            env={**os.environ, "SHARDLIFT_HOME": str(self.home)},
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+        ) as process:
+            try:
+                yield process
+            finally:
+                process.kill()
+        if process.returncode == -signal.SIGKILL:
+            end_leases(self.home)

@@ -1,0 +1,32 @@
+"""Packages of OpenSearch 1 and early 2 with the fake engine. Their owners and configuration files differ from 2.19."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from tests.support.real_hosts import fake_release, packages
+from tests.support.real_hosts.base import complete, digest_of
+
+VERSIONS = ("1.3.20", "2.11.1", "2.13.0")
+SECURITY_FILES = ("internal_users.yml", "roles.yml", "tenants.yml")
+
+
+def build_early_packages() -> Path:
+    """Return a repository for both apt and dnf."""
+    return complete(packages.share() / f"early-{digest_of(Path(__file__), *fake_release.SOURCES)}", _build)
+
+
+def _build(directory: Path) -> None:
+    references = [f"opensearch:{version}" for version in VERSIONS]
+    packages._make_debs(directory, references, _unpack)
+    packages._make_rpms(directory, references, _unpack)
+
+
+def _unpack(reference: str, root: Path) -> Path:
+    """Add the security plugin's configuration. OpenSearch 1 keeps it among the plugin's programs."""
+    engine, version = fake_release.unpack(reference, root), reference.partition(":")[2]
+    directory = engine / "plugins/opensearch-security" / ("securityconfig" if version.startswith("1.") else "config")
+    directory.mkdir()
+    for name in SECURITY_FILES:
+        (directory / name).write_text(f"# default of {version}\n")
+    return engine

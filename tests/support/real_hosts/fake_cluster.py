@@ -1,0 +1,115 @@
+"""Create the cluster `books` with the fake engine, installed from a deb, an rpm or a .tar.gz."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from functools import partial
+from pathlib import Path
+
+from tests.support.quick_start import command
+from tests.support.real_hosts.books import HOSTS, VERSION, Books, create, install
+from tests.support.real_hosts.fake_engine import FAILING_VERSION
+from tests.support.real_hosts.fake_release import PLUGIN
+from tests.support.real_hosts.packages import archive_name, fakes
+from tests.support.real_hosts.rack import Rack
+
+TARGET = "3.4.0"
+KINDS = ("deb", "rpm", "archive")
+
+_UNIT = """\
+[Service]
+User=opensearch
+Group=opensearch
+Environment=OPENSEARCH_PATH_CONF=/etc/opensearch
+ExecStart=/opt/opensearch/bin/opensearch
+
+[Install]
+WantedBy=multi-user.target
+"""
+_INSTALL = {
+    "deb": f"""
+sudo sed -i "s,/srv/share/repo,$releases," /etc/apt/sources.list.d/local.list
+sudo apt-get -qq update
+sudo apt-get -qqy -o Dpkg::Options::=--force-confold install opensearch={VERSION}
+""",
+    "rpm": f"""
+sudo sed -i "s,/srv/share/rpm,$releases," /etc/yum.repos.d/local.repo
+sudo dnf -qy install opensearch-{VERSION}
+""",
+    "archive": f"""
+home=/opt/opensearch
+sudo useradd --system --user-group --no-create-home --shell /usr/sbin/nologin opensearch
+sudo tar -xzf $releases/{archive_name("opensearch", VERSION)} -C /opt --no-same-owner
+sudo ln -s opensearch-{VERSION} $home
+sudo install -d -o opensearch -g opensearch -m 750 /var/lib/opensearch /var/log/opensearch $home/logs
+sudo cp -rn $home/config/. /etc/opensearch
+echo '{_UNIT}' | sudo tee /etc/systemd/system/opensearch.service
+""",
+}
+# Elasticsearch's packages leave a node running. OpenSearch's would stop it, so their scripts must not reach systemd.
+_REPLACE = {
+    "deb": f"sudo SYSTEMD_OFFLINE=1 apt-get -qqy -o Dpkg::Options::=--force-confold install opensearch={TARGET}",
+    "rpm": f"sudo SYSTEMD_OFFLINE=1 dnf -qy install opensearch-{TARGET}",
+    "archive": f"""
+sudo tar -xzf $releases/{archive_name("opensearch", TARGET)} -C /opt --no-same-owner
+sudo chown opensearch:opensearch /opt/opensearch-{TARGET}/logs
+sudo ln -sfn opensearch-{TARGET} /opt/opensearch
+""",
+}
+_SCRIPT = """
+set -e
+releases=/srv/share/{releases} home=/usr/share/opensearch
+sudo mkdir /etc/opensearch
+sudo tar x -C /etc/opensearch
+{install}
+sudo find /etc/opensearch '(' -name '*.dpkg-dist' -o -name '*.rpmnew' ')' -delete
+sudo chown -R opensearch:opensearch /etc/opensearch; sudo chmod -R go= /etc/opensearch
+{prepare}
+sudo systemctl enable -q --now --no-block opensearch
+"""
+
+
+def create_fake_cluster(
+    rack: Rack,
+    directory: Path,
+    kind: str = "deb",
+    count: int = len(HOSTS),
+    *,
+    settings: Mapping[str, object] | None = None,
+    prepare: str = "",
+) -> Books:
+    """Create the cluster on the first `count` hosts, with new disks. `directory` receives its certificates.
+
+    `prepare` is a script that runs on each host before the first start. It can use `$home` and `$releases`.
+    """
+    books = Books(rack, directory, hosts=HOSTS[:count])
+    script = _SCRIPT.format(releases=fakes().name, install=_INSTALL[kind], prepare=prepare)
+    books.boot(saved=False)
+    create(books, partial(install, more={**books.discovery, **(settings or {})}, script=script))
+    return books
+
+
+def add_fake_images(home: Path) -> None:
+    """Add the archive and the extra plugin of TARGET to a state directory. Packages come from the hosts' sources."""
+    for name in (archive_name("opensearch", TARGET), f"{PLUGIN}-{TARGET}.zip"):
+        command(home, "image", "add", str(fakes() / name))
+
+
+def replace_release(books: Books, host: str, kind: str) -> None:
+    """Install TARGET on a host without Shardlift. The node keeps running its old version."""
+    script = f"set -e\nreleases=/srv/share/{fakes().name}\n{_REPLACE[kind]}\nsudo systemctl daemon-reload"
+    books.rack.run(host, script)
+
+
+def break_version(books: Books, version: str) -> None:
+    """Make this version exit on all hosts before it opens its data. Rehearsals still pass. "" undoes it."""
+    for name in books.hosts:
+        books.rack.run(name, f"echo {version} | sudo tee {FAILING_VERSION}")
+
+
+def add_service_setting(books: Books, line: str) -> None:
+    """Add a line to the engine's systemd service on all hosts, such as a command that runs at each start or stop."""
+    drop_in = "/etc/systemd/system/opensearch.service.d/test.conf"
+    script = f"sudo install -D -m 644 /dev/stdin {drop_in} && sudo systemctl daemon-reload"
+    for name in books.hosts:
+        books.rack.run(name, script, f"[Service]\n{line}\n".encode())

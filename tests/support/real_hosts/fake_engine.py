@@ -1,0 +1,601 @@
+"""A small program in the place of OpenSearch's JVM, for tests of what happens to hosts.
+
+It opens the ports of a node, and answers Shardlift's requests as a node of one cluster. The nodes find each other over
+the hosts' network: the majority elects a master, and the master answers for all. A node has no documents.
+
+It runs on the hosts, so it imports only the standard library and `fake_disk.py`.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import signal
+import ssl
+import sys
+import threading
+import time
+import uuid
+from contextlib import suppress
+from http.client import HTTPConnection, HTTPException
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+from typing import Any
+from urllib.parse import parse_qs, urlsplit
+
+from tests.support.real_hosts.fake_disk import DataPaths
+
+Json = dict[str, Any]
+
+FAILING_VERSION = Path("/etc/fake-engine-fails")  # the version in this file does not start, except in a rehearsal
+_LOOK_S = 0.2
+_SILENT_S = 5.0  # a node that says nothing for so long has left
+_JAVA = "21.0.8"
+_REMOVED = {"gateway.recover_after_nodes": 3}  # settings that a major version refuses
+_GIB = 2**30
+_NO_MASTER = 503, {"error": {"type": "cluster_manager_not_discovered_exception", "reason": None}, "status": 503}
+
+
+def configuration(words: list[str], home: Path) -> Json:
+    """Return the settings: flat keys with JSON, plain text or a block list. `-E` on the command line wins."""
+    folder = Path(os.environ["OPENSEARCH_PATH_CONF"])
+    lines = re.sub(r"(?m)(^| )#.*", "", (folder / "opensearch.yml").read_text()).splitlines()
+    lines += [word[2:].replace("=", ":", 1) for word in words if word.startswith("-E")]
+    found: Json = {"path.logs": str(home / "logs"), "network.host": "127.0.0.1"}
+    key = ""
+    for line in lines:
+        if setting := re.fullmatch(r"([a-z_.]+):(.*)", line):
+            key = setting[1]
+            found[key] = _parse_value(setting[2])
+        elif item := re.fullmatch(r" *- (.*)", line):
+            found[key] = [*found[key], _parse_value(item[1])]
+    if isinstance(found.get("path.data"), str):
+        found["path.data"] = found["path.data"].split(",")
+    return found
+
+
+def _parse_value(text: str) -> Any:
+    variables = {"HOSTNAME": os.uname().nodename, **os.environ}
+    try:
+        text = re.sub(r"\$\{(\w+)\}", lambda found: variables[found[1]], text)
+        return json.loads(text)
+    except KeyError as error:
+        raise SystemExit(f"java.lang.IllegalArgumentException: Could not resolve placeholder {error}") from None
+    except ValueError:
+        return text.strip().strip("'")
+
+
+def _check_startup(settings: Json, home: Path, version: str) -> None:
+    """Exit for the reasons that stop an engine before it opens its data paths."""
+    for name, major in _REMOVED.items():
+        if name in settings and int(version.partition(".")[0]) >= major:
+            raise SystemExit(f"java.lang.IllegalArgumentException: unknown setting [{name}]")
+    for file in home.glob("plugins/*/plugin-descriptor.properties"):
+        built = re.search("(?m)^opensearch.version=(.*)", file.read_text())
+        if built and built[1] != version:
+            raise SystemExit(f"java.lang.IllegalArgumentException: Plugin [{file.parent.name}] needs {built[1]}")
+    demo = list(Path(os.environ["OPENSEARCH_PATH_CONF"]).rglob("kirk*.pem"))
+    if demo and not settings.get("plugins.security.allow_unsafe_democertificates"):
+        raise SystemExit("java.lang.RuntimeException: Demo certificates found")
+    fails = FAILING_VERSION.exists() and FAILING_VERSION.read_text().strip() == version
+    if fails and settings.get("cluster.name") != "rehearsal":
+        raise SystemExit("java.lang.IllegalStateException: injected startup failure")
+
+
+class Node:
+    """`own` is what this node says about itself. `state` is what all nodes have in common, as this node knows it."""
+
+    def __init__(self, settings: Json, home: Path, build_type: str) -> None:
+        (jar,) = (home / "lib").glob("opensearch-[0-9]*.jar")
+        self.jar = jar.open("rb")  # the host agent recognizes an engine by it
+        version = jar.stem.partition("-")[2]
+        _check_startup(settings, home, version)
+        self.settings, self.address = settings, str(settings["network.host"])
+        self.paths = [str(home / path) for path in settings.get("path.data", ["data"])]
+        self.disk = DataPaths(self.paths, version)
+        self.own: Json = {
+            "id": self.disk.node_id,
+            "build_type": build_type,
+            "data_paths": {path: _describe_mount(path) for path in self.paths},
+            "name": settings.get("node.name", os.uname().nodename),
+            "ephemeral_id": uuid.uuid4().hex[:22],
+            "address": self.address,
+            "version": version,
+            "pid": os.getpid(),
+            "started_ms": int(time.time() * 1000),
+            "plugins": _plugins(home),
+            "attributes": {key[10:]: value for key, value in settings.items() if key.startswith("node.attr.")},
+            "settings": settings | {"path.home": str(home)},
+        }
+        empty = {"uuid": None, "term": 0, "edition": 0, "settings": {}, "excluded": [], "indices": {}}
+        self.state: Json = self.disk.loaded_state or empty
+        self.master: str | None = None  # the name of the master that this node follows
+        self.lock = threading.RLock()
+        self.alive: dict[str, Json] = {}
+        alone = settings.get("discovery.type") == "single-node"
+        for table in self.state["indices"].values() if alone else ():  # a new container has another name
+            table["nodes"][:1] = [self.own["name"]]
+        self.seeds = [] if alone else [one for one in settings.get("discovery.seed_hosts", []) if one != self.address]
+        self.majority = (len(self.seeds) + 1) // 2 + 1
+        self.watched: set[str] = set()
+
+    def said(self) -> Json:
+        with self.lock:
+            return {"own": self.own, "master": self.master, "state": self.state}
+
+    def meet(self, address: str) -> None:
+        """Watch another node from now on: a seed, or one that has asked this node."""
+        with self.lock:
+            new = address not in self.watched
+            self.watched.add(address)
+        if new:
+            threading.Thread(target=self.watch, args=(address,)).start()
+
+    def watch(self, address: str) -> None:
+        """Ask another node again and again what it knows."""
+        connection = HTTPConnection(address, 9300, timeout=_SILENT_S)  # reconnects after `close`
+        while True:
+            try:
+                connection.request("GET", "/said", headers={"From": self.address})  # which can be a name
+                said = json.load(connection.getresponse())
+            except (OSError, ValueError, HTTPException):
+                connection.close()
+                said = None
+            with self.lock:
+                if said is None:
+                    self.alive.pop(address, None)
+                else:
+                    self.alive[address] = said
+            time.sleep(_LOOK_S)
+
+    def lead(self) -> None:
+        """Choose the master again and again: the one that others follow, or else a node that knows the last state."""
+        while True:
+            with self.lock:
+                before = self.master
+                self.master = self._choose()
+                if self.master != before:
+                    log(f"the master is {self.master}")
+                if self.master == self.own["name"] and before != self.master:
+                    self.change(term=self.state["term"] + 1, uuid=self.state["uuid"] or uuid.uuid4().hex[:22])
+                if self.master == self.own["name"]:
+                    self._drain_excluded()
+                if self.master is not None:
+                    self._open_shards()
+            time.sleep(_LOOK_S)
+
+    def allocatable(self) -> list[str]:
+        """Return the names of the nodes that may receive shards."""
+        return [one["name"] for one in self.members() if one["name"] not in self._allocation_exclusions()]
+
+    def _allocation_exclusions(self) -> list[str]:
+        return str(self.state["settings"].get("cluster.routing.allocation.exclude._name", "")).split(",")
+
+    def _drain_excluded(self) -> None:
+        for index in self.state["indices"]:
+            for source in self._allocation_exclusions():
+                for target in self.allocatable():
+                    if self.can_move(index, source, target):
+                        self.move(index, source, target)
+
+    def can_move(self, index: str, source: str, target: str) -> bool:
+        holders = self.state["indices"][index]["nodes"]
+        return source in holders and target not in holders and target in self.allocatable()
+
+    def move(self, index: str, source: str, target: str) -> None:
+        with self.lock:
+            table = self.state["indices"][index]
+            holders = [target if name == source else name for name in table["nodes"]]
+            self.change(indices=self.state["indices"] | {index: table | {"nodes": holders}})
+
+    def _open_shards(self) -> None:
+        tables = self.state["indices"].values()
+        self.disk.assign_shards({table["uuid"] for table in tables if self.own["name"] in table["nodes"]})
+
+    def wait_for_publication(self) -> None:
+        """Wait until all reachable nodes have stored the current state, so that it survives this node."""
+        with self.lock:
+            age, end = _age(self.state), time.monotonic() + _SILENT_S / 2
+            self._open_shards()
+        while any(_age(one["state"]) < age for one in list(self.alive.values())) and time.monotonic() < end:
+            time.sleep(_LOOK_S / 4)
+
+    def _choose(self) -> str | None:
+        others = list(self.alive.values())
+        newest = max((one["state"] for one in others), key=_age, default=self.state)
+        if _age(newest) > _age(self.state):
+            self.state = newest
+            self._save()
+        if len(others) + 1 < self.majority:
+            return None
+        every = [self.said(), *others]
+        excluded = self.state["excluded"] if len(self.state["excluded"]) < len(every) else []
+        able = [one for one in every if one["own"]["name"] not in excluded]
+        leading = [one for one in able if one["master"] == one["own"]["name"]]
+        chosen = min(leading or able, key=lambda one: ([-part for part in _age(one["state"])], one["own"]["name"]))
+        if _age(chosen["state"]) == _age(self.state) and chosen["state"] != self.state:  # two won the first election
+            self.state = chosen["state"]
+            self._save()
+        return str(chosen["own"]["name"])
+
+    def change(self, **parts: Any) -> None:
+        with self.lock:
+            self.state = self.state | parts | {"edition": self.state["edition"] + 1}
+            self._save()
+
+    def _save(self) -> None:
+        self.disk.save_state(self.state)
+
+    def members(self) -> list[Json]:
+        """Return all nodes that are there, this one first."""
+        with self.lock:
+            return [self.own, *(one["own"] for one in self.alive.values())]
+
+    def master_address(self) -> str | None:
+        return next((one["address"] for one in self.members() if one["name"] == self.master), None)
+
+
+def _age(state: Json) -> tuple[int, int]:
+    return state["term"], state["edition"]
+
+
+def _describe_mount(path: str) -> Json:
+    mounts = [line.split()[:3] for line in Path("/proc/mounts").read_text().splitlines()]
+    around = [mount for mount in reversed(mounts) if Path(path).is_relative_to(mount[1])]
+    device, point, kind = max(around, key=lambda mount: len(mount[1]))
+    return {"mount": f"{point} ({device})", "type": kind}
+
+
+def _security_config() -> Json:
+    types = {"http_authenticator": {"type": "basic"}, "authentication_backend": {"type": "intern"}}
+    return {"config": {"dynamic": {"authc": {"basic_internal_auth_domain": {"http_enabled": True, **types}}}}}
+
+
+def _plugins(home: Path) -> list[Json]:
+    found = []
+    for file in sorted(home.glob("plugins/*/plugin-descriptor.properties")):
+        version = re.search("(?m)^version=(.*)", file.read_text())
+        found.append({"name": file.parent.name, "version": version[1] if version else ""})
+    return found
+
+
+def ask(address: str, method: str, path: str, body: bytes = b"") -> tuple[int, bytes]:
+    """Ask another node at its transport port."""
+    connection = HTTPConnection(address, 9300, timeout=_SILENT_S)
+    try:
+        connection.request(method, path, body)
+        answer = connection.getresponse()
+        return answer.status, answer.read()
+    finally:
+        connection.close()
+
+
+class Master:
+    """Answers requests to the cluster, from the state that its node has."""
+
+    def __init__(self, node: Node) -> None:
+        self.node = node
+
+    def answer(self, method: str, path: str, params: dict[str, str], body: Any) -> tuple[int, Any]:
+        """Return status and document. An unknown request is an error, so that no test relies on an empty answer."""
+        routes = {
+            "GET /_cluster/health": lambda: self._wait(params),
+            "GET /_cluster/settings": lambda: {
+                "persistent": self.node.state["settings"],
+                "transient": {},
+                "defaults": {},
+            },
+            "PUT /_cluster/settings": lambda: self._put(body),
+            "GET /_cluster/state/": self._state,
+            "POST /_cluster/voting_config_exclusions": lambda: self._exclude([params["node_names"]]),
+            "DELETE /_cluster/voting_config_exclusions": lambda: self._exclude([]),
+            "GET /_nodes": lambda: self._nodes(path, flat="flat_settings" in params),
+            "POST /_cluster/reroute": lambda: self._reroute(body or {}, dry_run="dry_run" in params),
+            "GET /_tasks": lambda: {"tasks": []},
+            "GET /_dangling": lambda: {"_nodes": {"failed": 0}, "dangling_indices": []},
+            "GET /_snapshot/_status": lambda: {"snapshots": []},
+            "GET /_snapshot/_all": dict,
+            "GET /_recovery": dict,
+            "POST /_flush": lambda: {"_shards": {"total": 1, "successful": 1, "failed": 0}},
+            "GET /_plugins/_security/api/validate": lambda: {"message": "the configuration is already migrated"},
+            "GET /_plugins/_security/api/securityconfig": _security_config,
+            "GET /_cat/nodes": lambda: "".join(f"{one['version']}\n" for one in self.node.members()),
+        }
+        for start, route in routes.items():
+            if f"{method} {path}".startswith(start):
+                document = route()
+                late = isinstance(document, dict) and document.get("timed_out")
+                return (408 if late else 200), document
+        if re.fullmatch(r"/[a-z]+", path) and method in {"PUT", "HEAD"}:
+            return self._index(method, path[1:], body or {})
+        return 400, {"error": {"type": "illegal_argument_exception", "reason": f"{method} {path}"}, "status": 400}
+
+    def _put(self, body: Json) -> Json:
+        settings = self.node.state["settings"] | body.get("persistent", {}) | body.get("transient", {})
+        self.node.change(settings={key: value for key, value in settings.items() if value is not None})
+        return {"acknowledged": True}
+
+    def _reroute(self, body: Json, *, dry_run: bool) -> Json:
+        explanations = []
+        for move in (command["move"] for command in body.get("commands", [])):
+            route = move["index"], move["from_node"], move["to_node"]
+            allowed = self.node.can_move(*route)
+            if allowed and not dry_run:
+                self.node.move(*route)
+            decision = {"decider": "filter", "decision": "YES" if allowed else "NO", "explanation": "by node name"}
+            explanations.append({"command": "move", "parameters": move, "decisions": [decision]})
+        return {"acknowledged": True, "explanations": explanations}
+
+    def _exclude(self, names: list[str]) -> Json:
+        self.node.change(excluded=names)
+        return {}
+
+    def _index(self, method: str, name: str, body: Json) -> tuple[int, Any]:
+        indices = self.node.state["indices"]
+        if method == "HEAD":
+            return (200 if name in indices else 404), {}
+        replicas = int(body.get("settings", {}).get("number_of_replicas", 1))
+        nodes = self.node.allocatable()[: replicas + 1]
+        self.node.change(indices=indices | {name: {"uuid": uuid.uuid4().hex[:22], "nodes": nodes}})
+        return 200, {"acknowledged": True}
+
+    def _copies(self) -> list[Json]:
+        """Return the routing table's entries. A copy waits for its node."""
+        ids = {one["name"]: one["id"] for one in self.node.members()}
+        found = []
+        for index, table in self.node.state["indices"].items():
+            there = [name for name in table["nodes"] if name in ids]
+            for name in table["nodes"]:
+                entry: Json = {"index": index, "shard": 0, "primary": name == (there or table["nodes"])[0]}
+                entry |= (
+                    {"state": "STARTED", "node": ids[name]} if name in ids else {"state": "UNASSIGNED", "node": None}
+                )
+                found.append(entry | {"relocating_node": None, "unassigned_info": {"reason": "NODE_LEFT"}})
+        return found
+
+    def _health(self) -> Json:
+        copies, count = self._copies(), len(self.node.members())
+        missing = [copy for copy in copies if copy["node"] is None]
+        return {
+            "cluster_name": self.node.settings.get("cluster.name"),
+            "status": "red" if any(copy["primary"] for copy in missing) else "yellow" if missing else "green",
+            "timed_out": False,
+            "number_of_nodes": count,
+            "number_of_data_nodes": count,
+            "active_shards": len(copies) - len(missing),
+            "unassigned_shards": len(missing),
+            **dict.fromkeys(("relocating_shards", "initializing_shards"), 0),
+            **dict.fromkeys(("number_of_pending_tasks", "number_of_in_flight_fetch"), 0),
+        }
+
+    def _wait(self, params: dict[str, str]) -> Json:
+        """Answer once the cluster has the status and the number of nodes that the request waits for."""
+        number, unit = re.fullmatch(r"(\d+)(ms|s)", params.get("timeout", "30s")).groups()  # type: ignore[union-attr]
+        end = time.monotonic() + min(int(number) / (1000 if unit == "ms" else 1), _SILENT_S - 1)
+        while True:
+            health = self._health()
+            colours = ("green", "yellow", "red")
+            good = colours.index(health["status"]) <= colours.index(params.get("wait_for_status", "red"))
+            if good and health["number_of_nodes"] >= int(params.get("wait_for_nodes", "0").removeprefix(">=")):
+                return health
+            if time.monotonic() > end:
+                return health | {"timed_out": True}
+            time.sleep(_LOOK_S)
+
+    def _state(self) -> Json:
+        members, state = self.node.members(), self.node.state
+        tables: Json = {}
+        for copy in self._copies():
+            tables.setdefault(copy["index"], {"shards": {"0": []}})["shards"]["0"].append(copy)
+        return {
+            "cluster_name": self.node.settings.get("cluster.name"),
+            "cluster_uuid": state["uuid"],
+            "blocks": {},
+            "master_node": self.node.own["id"],
+            "nodes": {
+                one["id"]: {
+                    "name": one["name"],
+                    "ephemeral_id": one["ephemeral_id"],
+                    "transport_address": f"{one['address']}:9300",
+                    "attributes": one["attributes"],
+                }
+                for one in members
+            },
+            "routing_table": {"indices": tables},
+            "metadata": {
+                "cluster_uuid": state["uuid"],
+                "cluster_coordination": {
+                    "last_committed_config": [one["id"] for one in members if one["name"] not in state["excluded"]],
+                    "voting_config_exclusions": [{"node_name": name} for name in state["excluded"]],
+                },
+                "indices": {
+                    name: {
+                        "state": "open",
+                        "settings": {
+                            "index.number_of_shards": "1",
+                            "index.number_of_replicas": str(len(table["nodes"]) - 1),
+                            "index.uuid": table["uuid"],
+                            "index.version.created": "136408227",
+                        },
+                    }
+                    for name, table in state["indices"].items()
+                },
+            },
+        }
+
+    def _nodes(self, path: str, *, flat: bool) -> Json:
+        members, word = self.node.members(), path.split("/")[2] if path.count("/") > 1 else "_all"
+        word = self.node.own["name"] if word == "_master" else word
+        chosen = [one for one in members if word in {one["name"], one["id"]}]
+        if not chosen and re.fullmatch(r"h\d", word):  # a node that has left
+            return {"nodes": {}}
+        found = {one["id"]: _described(one, flat=flat) for one in chosen or members}
+        for copy in self._copies():
+            if copy["node"] in found:
+                found[copy["node"]]["indices"]["shards"][copy["index"]] = [{"0": {"store": {"size_in_bytes": 2**20}}}]
+        return {"nodes": found}
+
+
+def _described(one: Json, *, flat: bool) -> Json:
+    """Return what `/_nodes` and `/_nodes/stats` say about a node."""
+    paths = {key.partition(".")[2]: value for key, value in one["settings"].items() if key.startswith("path.")}
+    return {
+        "name": one["name"],
+        "version": one["version"],
+        "build_type": one["build_type"],
+        "roles": ["cluster_manager", "data", "ingest"],
+        "attributes": one["attributes"],
+        "plugins": one["plugins"],
+        "jvm": {
+            "pid": one["pid"],
+            "start_time_in_millis": one["started_ms"],
+            "version": _JAVA,
+            "using_bundled_jdk": True,
+            "gc_collectors": ["G1 Young Generation"],
+            "mem": {"heap_used_percent": 40},
+        },
+        "os": {"allocated_processors": 2, "available_processors": 2, "cpu": {"load_average": {"1m": 0.5}}},
+        "process": {"cpu": {"percent": 1}},
+        "http": {"publish_address": f"{one['address']}:9200"},
+        "settings": one["settings"] if flat else {"path": paths},
+        "fs": {
+            "total": {"total_in_bytes": 100 * _GIB, "available_in_bytes": 80 * _GIB},
+            "data": [{"path": f"{path}/nodes/0", **mount} for path, mount in one["data_paths"].items()],
+        },
+        "thread_pool": {pool: {"queue": 0, "rejected": 0} for pool in ("search", "write")},
+        "indices": {"shards": {}},
+    }
+
+
+class Handler(BaseHTTPRequestHandler):
+    """Answers at one of the ports. The node itself knows who it is; for all else it asks the master."""
+
+    protocol_version = "HTTP/1.1"
+    node: Node
+
+    def handle_request(self) -> None:
+        length = int(self.headers.get("Content-Length") or 0)
+        status, document = self.answer(self.rfile.read(length))
+        body = document if isinstance(document, bytes) else json.dumps(document).encode()
+        if isinstance(document, str):
+            body = document.encode()
+        self.send_response(status)
+        self.send_header("Content-Type", "text/plain" if isinstance(document, str) else "application/json")
+        self.send_header("Content-Length", str(len(body)))
+        self.end_headers()
+        if self.command != "HEAD":
+            self.wfile.write(body)
+
+    do_GET = do_PUT = do_POST = do_DELETE = do_HEAD = handle_request  # noqa: N815
+
+    def answer(self, body: bytes) -> tuple[int, Any]:
+        raise NotImplementedError
+
+    def ask_master(self, body: bytes) -> tuple[int, Any]:
+        parts = urlsplit(self.path)
+        params = {key: values[0] for key, values in parse_qs(parts.query).items()}
+        response = Master(self.node).answer(self.command, parts.path, params, json.loads(body) if body else None)
+        if self.command not in {"GET", "HEAD"}:
+            self.node.wait_for_publication()
+        return response
+
+    def log_message(self, *_: object) -> None:
+        """Keep the log short."""
+
+
+class Transport(Handler):
+    """The port for other nodes."""
+
+    def answer(self, body: bytes) -> tuple[int, Any]:
+        if self.path == "/said":
+            self.node.meet(self.headers["From"])
+            return 200, self.node.said()
+        return self.ask_master(body) if self.node.master == self.node.own["name"] else _NO_MASTER
+
+
+class Rest(Handler):
+    """The port for clients."""
+
+    def answer(self, body: bytes) -> tuple[int, Any]:
+        if self.node.settings.get("plugins.security.ssl.http.enabled") and "Authorization" not in self.headers:
+            return 401, "Unauthorized"
+        own = self.node.own
+        if self.path == "/":
+            version = {"distribution": "opensearch", "number": own["version"]}
+            return 200, {
+                "name": own["name"],
+                "cluster_name": self.node.settings.get("cluster.name"),
+                "version": version,
+            }
+        if self.path.startswith("/_nodes/_local"):
+            return 200, {"nodes": {own["id"]: _described(own, flat=False)}}
+        if self.path.startswith("/_cluster/state/master_node?local=true"):
+            return 200, {"cluster_uuid": self.node.state["uuid"] or "_na_"}
+        return self._forward(body)
+
+    def _forward(self, body: bytes) -> tuple[int, Any]:
+        master = self.node.master_address()
+        if master == self.node.address:
+            return self.ask_master(body)
+        if master is not None:
+            with suppress(OSError):
+                status, answer = ask(master, self.command, self.path, body)
+                return status, answer.decode() if self.path.startswith("/_cat") else answer
+        return _NO_MASTER
+
+
+class Server(ThreadingHTTPServer):
+    daemon_threads = True
+    allow_reuse_address = True
+    tls: ssl.SSLContext | None = None
+
+    def finish_request(self, request: Any, client_address: Any) -> None:
+        """Let the thread of the request do the handshake, so that a slow client stops nobody else."""
+        if self.tls is not None:
+            request = self.tls.wrap_socket(request, server_side=True)
+        super().finish_request(request, client_address)
+
+    def handle_error(self, request: Any, client_address: Any) -> None:
+        if not isinstance(sys.exc_info()[1], OSError):
+            super().handle_error(request, client_address)
+
+
+def log(text: str) -> None:
+    print(f"[{time.strftime('%Y-%m-%dT%H:%M:%S')}][INFO ][o.o.n.Node] {text}", flush=True)
+
+
+def create_keystore(folder: Path) -> None:
+    """Write an empty keystore without a password, unless there is one: the header of its format, then a zero."""
+    file, title = folder / "opensearch.keystore", b"opensearch.keystore"
+    if not file.exists():
+        file.write_bytes(b"\x3f\xd7\x6c\x17" + bytes([len(title)]) + title + b"\x00\x00\x00\x04" + b"\x00")
+
+
+def main(words: list[str]) -> None:
+    if "-version" in words:
+        print(f'openjdk version "{_JAVA}"', file=sys.stderr)
+        return
+    properties = dict(word[2:].split("=", 1) for word in words if word.startswith("-Dopensearch."))
+    home = Path(properties["opensearch.path.home"])
+    settings, folder = configuration(words, home), Path(os.environ["OPENSEARCH_PATH_CONF"])
+    create_keystore(folder)
+    if os.getpid() == 1:  # the first process of a container ignores signals without a handler
+        signal.signal(signal.SIGTERM, lambda *_: os._exit(143))
+    node = Handler.node = Node(settings, home, properties["opensearch.distribution.type"])
+    servers = [Server((node.address, 9300), Transport), Server((node.address, 9200), Rest)]
+    if settings.get("plugins.security.ssl.http.enabled"):
+        files = [folder / settings[f"plugins.security.ssl.http.{name}_filepath"] for name in ("pemcert", "pemkey")]
+        servers[1].tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        servers[1].tls.load_cert_chain(*files)
+    work = [node.lead, *(server.serve_forever for server in servers)]
+    threads = [threading.Thread(target=one) for one in work]
+    for thread in threads:
+        thread.start()
+    for seed in node.seeds:
+        node.meet(seed)
+    log(f"{node.own['name']} started")
+
+
+if __name__ == "__main__":
+    main(sys.argv[1:])

@@ -1,0 +1,50 @@
+"""Record the whole file system of a host, to compare it before and after an operation."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from fnmatch import fnmatchcase
+
+from tests.support.real_hosts.rack import Rack
+
+Files = dict[str, str]
+
+# It crosses mounts, except for the kernel's and the read-only share. /etc/hostname is as old as the host's disk, so a
+# file with an earlier ctime still has the content of the base system and needs no digest.
+_RECORD = r"""
+set -e
+scan() {
+    sudo find / -ignore_readdir_race -regextype egrep -regex '/(proc|sys|dev|run|srv/share|var/log/journal)' -prune \
+        -o "$@"
+}
+scan -printf '%p\t%y %u:%g %m %l\n'
+scan -type f -cnewer /etc/hostname -exec md5sum {} + | sed -E 's/^([^ ]*)  (.*)/\2\t\1/'
+dpkg-query -W -f 'deb ${Package}\t${Status} ${Version}\n'
+! command -v rpm >/dev/null || sudo rpm -qa --qf 'rpm %{NAME}\t%{VERSION}\n'
+findmnt -rn -o TARGET,FSROOT | grep -v ^/run | sed 's/ /\t/; s/^/mount /'
+"""
+# What changes whenever someone logs in, starts a service or a JVM, or uses a package manager. The package databases
+# are compared by their entries instead.
+_SYSTEM_ACTIVITY = (
+    *("/var/log/*", "/var/cache/*", "*/tmp/systemd-private-*", "/tmp/hsperfdata_*"),
+    *("/var/lib/apt/*", "/var/lib/dpkg/*", "/var/lib/dnf*", "/var/lib/rpm*", "/root/.rpmdb*"),
+)
+
+
+def record_files(rack: Rack, host: str) -> Files:
+    """Return type, owner, mode, link target and digest by path. Packages and mounts have entries too."""
+    files: Files = {}
+    for line in rack.run(host, _RECORD).splitlines():
+        path, facts = line.split("\t")
+        files[path] = files.get(path, "") + facts
+    return files
+
+
+def list_differences(before: Files, after: Files, allowed: Iterable[str] = ()) -> list[str]:
+    """Return a line for each changed path that matches none of the allowed patterns."""
+    patterns = (*_SYSTEM_ACTIVITY, *allowed)
+    return [
+        f"{path}: {before.get(path)} -> {after.get(path)}"
+        for path in sorted(before | after)
+        if before.get(path) != after.get(path) and not any(fnmatchcase(path, pattern) for pattern in patterns)
+    ]

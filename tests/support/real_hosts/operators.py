@@ -1,0 +1,69 @@
+"""Run the commands of an operator who upgrades the cluster `books` and recovers it."""
+
+from __future__ import annotations
+
+import json
+import tempfile
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.support.engine.server import Server
+from tests.support.quick_start import Shardlift
+from tests.support.real_hosts.books import Books
+from tests.support.real_hosts.upgrades import UPGRADE_S, adopt, log_in, logs, shown
+
+Task = dict[str, Any]
+
+
+@dataclass(frozen=True)
+class Operator:
+    """`home` is a state directory that has adopted the cluster, with a running server."""
+
+    books: Books
+    home: Path
+
+    def run(self, *words: str, code: int = 0) -> str:
+        """Run a command that must exit with this code. Return all its output on one line."""
+        with tempfile.TemporaryDirectory() as directory:
+            output = Path(directory) / "output"
+            found = Shardlift(self.home, *words, output=output).wait(UPGRADE_S)
+            print("$ shardlift", *words, "\n" + (printed := output.read_text()))
+        assert found == code, f"{printed}\n{logs(self.books)}"
+        return " ".join(printed.split())
+
+    def wait_for(self, condition: Callable[[Task], object]) -> Task:
+        """Return the cluster's latest task as soon as it meets the condition."""
+        end_s = time.monotonic() + UPGRADE_S
+        while (task := shown(self.home, "books")) is None or not condition(task):
+            assert time.monotonic() < end_s, json.dumps(task)
+            time.sleep(0.2)
+        return task
+
+    def upgrade_canary(self, target: str, *options: str) -> str:
+        """Start a rolling upgrade, and return the canary's name once it is waiting for approval."""
+        self.run("upgrade", "books", "--to", target, *options)
+        task = self.wait_for(lambda one: one["status"] != "RUNNING" or (one["waits"] or {}).get("kind") == "approval")
+        assert task["status"] == "RUNNING", f"{task['fail_message']}\n{logs(self.books)}"
+        (canary,) = task["current_nodes"]
+        return str(canary)
+
+
+@contextmanager
+def operating(books: Books, home: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Operator]:
+    """Start a server, and adopt the cluster over SSH."""
+    log_in(books, monkeypatch)
+    monkeypatch.setenv("SHARDLIFT_CLUSTER_LEASE_S", "60")  # a busy machine stops processes for seconds
+    server = Server(home)
+    server.start()
+    try:
+        adopt(books, home)
+        yield Operator(books, home)
+    finally:
+        if not server.is_dead:
+            server.kill()

@@ -1,0 +1,430 @@
+"""Run test hosts on one machine. Each host has its own address, root file system, systemd and sshd.
+
+python -m tests.support.real_hosts.rack VERB
+    up N             boot h1 ... hN (at most 9); the first time, make the base system and the packages too
+    ssh NAME CMD     run CMD on a host as `ops`, who may use sudo without a password
+    exec CMD ...     run a command of this machine on the hosts' network: pytest, curl, ssh
+    kill NAME        power off without warning          boot NAME   switch on
+    cut NAME         unplug the network cable           join NAME   plug it in, and undo `part`
+    part NAME        separate a host from the other hosts; this machine still reaches all of them
+    disk NAME SIZE   give a host its own empty data disk (such as 300M) from its next boot on
+    ls               list the running hosts
+    down             stop and remove all hosts, also after a crash; keep what all racks share
+    purge            do the same, and remove what all racks share too
+
+This module needs root, Debian 12, Linux 5.14, a cgroup v2 mounted anywhere, and a C compiler.
+
+A rack is a folder with its hosts, and one control group. The variable HOSTS_DIR names the folder. One idle process
+holds the namespaces with our mounts and network. The kernel removes them when the last of our processes ends. So any
+number of racks can run at once, all with the same addresses.
+
+The hosts see the shared packages and a JVM at /srv/share, read-only. All of them can write to /srv/backups.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import shlex
+import shutil
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from tests.support.real_hosts.base import HOSTS_MAX, NET, base, cache, key, tools
+
+PROJECT = Path(__file__).parents[3]
+_COMMAND = "python -m tests.support.real_hosts.rack"
+BACKUPS = "/srv/backups"
+_DATA = "var/lib/opensearch"  # where `disk` mounts the data disk
+_DISK = "volatile,redirect_dir=on"  # without the latter, nobody could rename a folder of a saved disk
+_BOOT_S = 300
+_END_S = 60
+_COMMAND_S = 600
+_CLONE_NEWNET = 0x40000000
+_HOST_KEY = "ssh_host_ed25519_key"
+
+
+def _groups() -> Path:
+    """Return the folder of the root control group, where all racks have theirs."""
+    for line in Path("/proc/mounts").read_text().splitlines():
+        _, where, kind, *_ = line.split()
+        if kind == "cgroup2":
+            return Path(where)
+    raise RuntimeError("this machine has no cgroup v2 mounted; mount it: mount -t cgroup2 cgroup2 FOLDER")
+
+
+def _processes(group: Path) -> list[int]:
+    return [int(pid) for path in group.rglob("cgroup.procs") for pid in path.read_text().split()]
+
+
+def _end(group: Path) -> None:
+    """Kill all processes of a control group at once, then remove the group.
+
+    Dying processes hold the group for a moment, so this function tries until the group is gone.
+    """
+    limit = time.monotonic() + _END_S
+    while group.exists():
+        (group / "cgroup.kill").write_text("1")
+        try:
+            for path in sorted(group.rglob("*/"), reverse=True):
+                path.rmdir()
+            group.rmdir()
+        except OSError:
+            if time.monotonic() > limit:
+                raise
+            time.sleep(0.02)
+
+
+def _start(group: Path, *command: object, log: Path) -> None:
+    """Start a command in its own control group. The command continues after this process ends."""
+    group.mkdir(parents=True, exist_ok=True)
+    words = ["sh", "-c", 'echo $$ >"$0" && exec "$@"', group / "cgroup.procs", *command]
+    with log.open("ab") as out:
+        subprocess.Popen(
+            [str(word) for word in words], stdin=subprocess.DEVNULL, stdout=out, stderr=out, start_new_session=True
+        )
+
+
+def _enter_network(namespace: int) -> None:
+    """Put this thread, and all threads and processes that it starts from now on, on another network."""
+    libc = ctypes.CDLL(None, use_errno=True)
+    if libc.setns(namespace, _CLONE_NEWNET) != 0:
+        raise OSError(ctypes.get_errno(), "cannot enter the hosts' network")
+
+
+@dataclass(frozen=True)
+class Rack:
+    """The hosts of one folder. They are named h1, h2 and so on."""
+
+    home: Path
+
+    @property
+    def _group(self) -> Path:
+        """The control group of all our processes. It outlives the process that started them."""
+        return _groups() / ("hosts" + str(self.home.resolve()).replace("/", "-"))
+
+    @property
+    def is_running(self) -> bool:
+        return bool(_processes(self._group / "rack"))
+
+    @property
+    def _holder(self) -> int:
+        """The pid of the idle process that holds the rack's namespaces."""
+        pids = _processes(self._group / "rack")
+        if not pids:
+            raise RuntimeError(f"no hosts are running in {self.home}; start some: {_COMMAND} up 3")
+        return pids[0]
+
+    def _inside(self, *command: object, namespaces: tuple[str, ...] = ("--mount", "--net")) -> list[str]:
+        """Return the command line that runs a command in the rack's namespaces."""
+        return [str(word) for word in ("nsenter", "-t", self._holder, *namespaces, "--", *command)]
+
+    def _do(self, script: str) -> None:
+        """Run a shell script in the rack's namespaces."""
+        subprocess.run(self._inside("sh", "-ec", script), check=True, timeout=_COMMAND_S)
+
+    def up(self, count: int, system: Path | None = None) -> None:
+        """Boot the hosts, and wait until all of them answer. `system`: one of `systems.py` instead of Debian 12."""
+        from tests.support.real_hosts import packages  # noqa: PLC0415  (slow to import, and other verbs do not need it)
+
+        if not 1 <= count <= HOSTS_MAX:
+            raise ValueError(f"a rack has 1 to {HOSTS_MAX} hosts, not {count}")
+        if (self.home / "share").is_symlink():
+            raise RuntimeError(f"{self.home} has hosts already, perhaps of a crash; remove them: {_COMMAND} down")
+        with ThreadPoolExecutor() as threads:
+            making = [threads.submit(make) for make in (packages.java, packages.debs, packages.plugins)]
+            system = system or base()
+            for one in making:
+                one.result()
+        self.home.mkdir(parents=True, exist_ok=True)
+        (self.home / "share").symlink_to(packages.share())
+        (self.home / "system").symlink_to(system)
+        self._hold()
+        names = [f"h{number}" for number in range(1, count + 1)]
+        for name in names:
+            self._connect(name)
+            self.renew(name)
+        self._configure_ssh(names)
+        for name in names:
+            self.boot(name, wait=False)
+        for name in names:
+            self.wait(name)
+
+    def _configure_ssh(self, names: list[str]) -> None:
+        """Write `ssh_config` and `known_hosts`, with which a client reaches the hosts."""
+        known = [
+            f"{address(name)},{name} {(self.home / name / _HOST_KEY).with_suffix('.pub').read_text()}" for name in names
+        ]
+        (self.home / "known_hosts").write_text("".join(known))
+        (self.home / "ssh_config").write_text(
+            "".join(f"Host {name}\n  HostName {address(name)}\n" for name in names)
+            + f"Host *\n  User ops\n  IdentityFile {key()}\n  IdentitiesOnly yes\n  BatchMode yes\n"
+            "  ConnectTimeout 5\n  ServerAliveInterval 5\n"
+            f"  UserKnownHostsFile {self.home}/known_hosts\n  StrictHostKeyChecking yes\n"
+        )
+
+    def _hold(self) -> None:
+        """Start the idle process that holds the rack's namespaces, and make the network in them."""
+        group = self._group / "rack"
+        _start(group, "unshare", "--mount", "--net", "sleep", "infinity", log=self.home / "rack.log")
+        limit = time.monotonic() + _BOOT_S
+        while "sleep" not in [Path(f"/proc/{pid}/comm").read_text().strip() for pid in _processes(group)]:
+            if time.monotonic() > limit:
+                raise RuntimeError(f"the rack did not start within {_BOOT_S} s; read {self.home / 'rack.log'}")
+            time.sleep(0.01)
+        # An empty /run and a plain cgroup v2 give systemd-nspawn the same surroundings on every machine.
+        self._do(f"""
+            mount -t tmpfs tmpfs /run && mount -t cgroup2 cgroup2 /sys/fs/cgroup
+            ip link set lo up && ip link add br0 type bridge
+            ip address add {NET}.1/24 dev br0 && ip link set br0 up""")
+
+    def _connect(self, name: str) -> None:
+        """Create a host's network port and its SSH key."""
+        (self.home / name).mkdir()
+        host_key = self.home / name / _HOST_KEY
+        subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-C", name, "-f", host_key], check=True)
+        self._do(f"""
+            ip netns add {name}
+            ip link add {name} type veth peer name eth0 netns {name} && ip link set {name} master br0
+            ip -n {name} address add {address(name)}/24 dev eth0
+            ip -n {name} link set lo up && ip -n {name} link set eth0 up""")
+
+    def renew(self, name: str, start: Path | None = None) -> None:
+        """Power the host off and give it a new disk. `start`: the disk has the content of this saved disk."""
+        home = self.home / name
+        _end(self._group / name)
+        for folder in ("disk", "work"):
+            shutil.rmtree(home / folder, ignore_errors=True)
+        (home / "data.img").unlink(missing_ok=True)
+        (home / "start").unlink(missing_ok=True)
+        if start is not None:
+            (home / "start").symlink_to(start)
+        (home / "disk/etc/ssh").mkdir(parents=True)
+        (home / "disk/etc/hostname").write_text(name + "\n")
+        for file in (_HOST_KEY, f"{_HOST_KEY}.pub"):
+            shutil.copy(home / file, home / "disk/etc/ssh")
+
+    def boot(self, name: str, *, wait: bool = True) -> None:
+        """Switch a host on. `wait`: return when SSH answers."""
+        if _processes(self._group / name):
+            raise RuntimeError(f"{name} is already running; to restart it, power it off first")
+        _end(self._group / name)
+        self._port(name, "up")
+        home = self.home / name
+        below = [folder.resolve() for folder in (home / "start", self.home / "system") if folder.exists()]
+        # The mounts end with the host. The disk is volatile, which means that it ignores fsync: no host outlives this
+        # machine. systemd-nspawn ends with 133 when the host reboots, so start it again.
+        run = f"""
+            cd {home} && rm -rf work && mkdir -p work root && mkdir -p -m 1777 ../backups
+            mount -t overlay -o lowerdir={":".join(map(str, below))},upperdir=disk,workdir=work,{_DISK} {name} root
+            if test -f data.img; then mkdir -p root/{_DATA} && mount data.img root/{_DATA}; fi
+            while {tools()}/bin/systemd-nspawn --quiet --directory=root --boot --capability=CAP_NET_ADMIN \\
+                --register=no --keep-unit --hostname={name} --network-namespace-path=/run/netns/{name} \\
+                --bind-ro={(self.home / "share").resolve()}:/srv/share --bind={self.home}/backups:{BACKUPS} \\
+                --resolv-conf=off --timezone=off --link-journal=no --console=pipe
+                test $? = 133; do :; done"""
+        command = self._inside("unshare", "--mount", "sh", "-c", run)
+        _start(self._group / name, *command, log=home / "console.log")
+        if wait:
+            self.wait(name)
+
+    def wait(self, name: str) -> None:
+        """Wait until the host answers over SSH."""
+        limit = time.monotonic() + _BOOT_S
+        while self.ssh(name, "true", stderr=subprocess.DEVNULL).returncode != 0:
+            if time.monotonic() > limit:
+                log = self.home / name / "console.log"
+                raise RuntimeError(f"{name} did not answer within {_BOOT_S} s; read {log}")
+            time.sleep(0.1)
+
+    def ssh(
+        self, name: str, *command: str, timeout: float | None = _COMMAND_S, **options: Any
+    ) -> subprocess.CompletedProcess[bytes]:
+        """Run a command on a host as `ops`, with the options of subprocess.run."""
+        words = self._inside("ssh", "-F", self.home / "ssh_config", name, *command, namespaces=("--net",))
+        return subprocess.run(words, check=False, timeout=timeout, **options)
+
+    def run(self, name: str, script: str, stdin: bytes = b"") -> str:
+        """Run a shell script on a host as `ops`, and return what it prints. It must succeed."""
+        done = self.ssh(name, script, capture_output=True, input=stdin)
+        printed = done.stdout.decode()
+        assert done.returncode == 0, f"{name}: {script!r} ended with {done.returncode}: {printed}{done.stderr.decode()}"
+        return printed
+
+    def edit(self, name: str, command: str, *lines: str) -> None:
+        """Run a command that opens an editor in a terminal, and write these lines there."""
+        editor = f"#!/bin/sh\nfor file; do :; done\nprintf '%s\\n' {shlex.join(lines)} >\"$file\"\n"
+        self.run(name, "sudo install -m 755 /dev/stdin /usr/local/bin/editor", editor.encode())
+        done = self.ssh(name, "-tt", command, stdin=subprocess.DEVNULL, capture_output=True)
+        assert done.returncode == 0, done.stdout
+
+    def _port(self, name: str, state: str) -> None:
+        self._do(f"ip link set dev {name} {state}")
+
+    def cut(self, name: str) -> None:
+        """Unplug the host's network cable."""
+        self._port(name, "down")
+
+    def kill(self, name: str) -> None:
+        """Power a host off without warning."""
+        self.cut(name)  # first, or the kernel would close the dying processes' connections properly
+        _end(self._group / name)
+
+    def part(self, name: str, *, parted: bool = True) -> None:
+        """Separate a host from the other hosts, or reconnect it.
+
+        The host sends its packets for the others to a hardware address that does not exist. So it gets silence and no
+        error, as in a real partition.
+        """
+        for other in {path.name for path in self.home.glob("h[1-9]")} - {name}:
+            neighbour = f"{address(other)} dev eth0"
+            if parted:
+                self._do(f"ip -n {name} neigh replace {neighbour} lladdr 02:00:00:00:00:01 nud permanent")
+            else:
+                self._do(f"ip -n {name} neigh del {neighbour} 2>/dev/null || true")
+
+    def join(self, name: str) -> None:
+        """Plug the host's network cable in, and undo `part`."""
+        self._port(name, "up")
+        self.part(name, parted=False)
+
+    def clock(self, name: str, offset_s: int) -> None:
+        """Let all programs that the host starts from now on read a wrong time."""
+        self.run(
+            name,
+            f"echo {offset_s} | sudo tee /etc/clock_offset && "
+            "echo /usr/local/lib/clock.so | sudo tee /etc/ld.so.preload",
+        )
+
+    def network_statistics(self) -> str:
+        """Return the kernel's table of all network ports. What a host sends, its port receives."""
+        return Path(f"/proc/{self._holder}/net/dev").read_text()
+
+    def disk(self, name: str, size: str) -> None:
+        """Give a host its own empty data disk from its next boot on."""
+        image = self.home / name / "data.img"
+        subprocess.run(["truncate", "-s", size, image], check=True)
+        subprocess.run(["mkfs.ext4", "-q", "-m", "0", image], check=True)
+
+    def running(self) -> dict[str, int]:
+        """Return the running hosts, and how many processes each has."""
+        counts = {path.name: len(_processes(path)) for path in sorted(self._group.glob("h[1-9]"))}
+        return {name: count for name, count in counts.items() if count}
+
+    def down(self) -> None:
+        """Stop and remove all hosts, also after a crash."""
+        _end(self._group)
+        for path in self.home.glob("h[1-9]"):
+            shutil.rmtree(path)
+        for name in ("share", "system", "rack.log", "known_hosts", "ssh_config"):
+            (self.home / name).unlink(missing_ok=True)
+        if self.home.exists() and not any(self.home.iterdir()):
+            self.home.rmdir()
+
+    @contextmanager
+    def network(self) -> Iterator[None]:
+        """Put this thread on the hosts' network, with all threads and processes that it starts in this block."""
+        with Path("/proc/thread-self/ns/net").open() as own, Path(f"/proc/{self._holder}/ns/net").open() as ours:
+            _enter_network(ours.fileno())
+            try:
+                yield
+            finally:
+                _enter_network(own.fileno())
+
+    @contextmanager
+    def membership(self) -> Iterator[None]:
+        """Put this process into the rack's control group. If it is killed, `down` ends all that it started."""
+        line = next(line for line in Path("/proc/self/cgroup").read_text().splitlines() if line.startswith("0::"))
+        before, group = _groups() / line.removeprefix("0::/"), self._group / "tests"
+        group.mkdir(parents=True, exist_ok=True)
+        (group / "cgroup.procs").write_text(str(os.getpid()))
+        try:
+            yield
+        finally:
+            (before / "cgroup.procs").write_text(str(os.getpid()))
+
+    def execute(self, *command: str) -> None:
+        """Replace this process by a command on the hosts' network. The command ends with the rack."""
+        with self.membership(), self.network():
+            os.execvp(command[0], command)
+
+
+def address(name: str) -> str:
+    """Return the address of a host."""
+    return f"{NET}.1{name[1:]}"
+
+
+@contextmanager
+def temporary_rack(count: int, system: Path | None = None) -> Iterator[Rack]:
+    """Boot hosts for this process, and put it on their network. All of it ends with this process, however that ends."""
+    rack = Rack(Path(tempfile.mkdtemp(prefix="shardlift-hosts-")))
+    # The guard removes the rack when its stdin closes. The kernel closes it even if this process is killed.
+    guard = subprocess.Popen(
+        ["sh", "-c", 'cat >/dev/null; exec "$@"', "guard", sys.executable, "-m", __name__, "down"],
+        env={**os.environ, "HOSTS_DIR": str(rack.home)}, cwd=PROJECT, stdin=subprocess.PIPE, start_new_session=True,
+    )  # fmt: skip
+    assert guard.stdin is not None
+    try:
+        with rack.membership():
+            rack.up(count, system)
+            with rack.network():
+                yield rack
+    finally:
+        guard.stdin.close()
+        if guard.wait(_COMMAND_S) != 0:
+            raise RuntimeError(f"hosts may still run; remove them: HOSTS_DIR={rack.home} {_COMMAND} down")
+
+
+def own_rack() -> Rack:
+    """Return the rack in the folder HOSTS_DIR."""
+    return Rack(Path(os.environ.get("HOSTS_DIR", "/var/tmp/shardlift-hosts")).absolute())
+
+
+def _purge(rack: Rack) -> None:
+    rack.down()
+    others = [path.name for path in _groups().glob("hosts-*")]
+    if others:
+        raise RuntimeError(f"other racks use the shared files, so they stay: {', '.join(others)}")
+    shutil.rmtree(cache())
+
+
+def main(verb: str = "help", *words: str) -> int:
+    """Run one verb. `ssh` returns the exit code of its command."""
+    rack = own_rack()
+    match verb, words:
+        case "up", (count,):
+            rack.up(int(count))
+        case "ssh", (name, *command):
+            return rack.ssh(name, *command, timeout=None).returncode
+        case "exec", (_, *_):
+            rack.execute(*words)
+        case (("kill" | "boot" | "cut" | "join" | "part"), (name,)):
+            getattr(rack, verb)(name)
+        case "disk", (name, size):
+            rack.disk(name, size)
+        case "ls", ():
+            for host, processes in rack.running().items():
+                print(f"{host}  {address(host)}  {processes} processes")
+        case "down", ():
+            rack.down()
+        case "purge", ():
+            _purge(rack)
+        case _:
+            print(__doc__)
+            return 2
+    return 0
+
+
+if __name__ == "__main__":
+    try:
+        sys.exit(main(*sys.argv[1:]))
+    except (RuntimeError, ValueError, OSError) as error:
+        sys.exit(str(error))

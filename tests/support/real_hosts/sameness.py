@@ -1,0 +1,44 @@
+"""Compare all that two hosts have, to prove that a node is the same on its new host."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection
+
+from tests.support.real_hosts.rack import Rack
+
+# What no two hosts have alike, and what programs write while they run. The folders for data and logs themselves count.
+_OF_THE_HOST = (
+    *("/proc", "/sys", "/dev", "/run", "/tmp", "/srv", "/home", "/root", "/var/tmp", "/var/cache", "/var/log/*.log"),
+    *("/var/log/apt", "/var/log/journal", "/var/log/*tmp", "/var/log/lastlog", "/var/log/faillog", "/var/lib/apt"),
+    *("/var/lib/dpkg", "/var/lib/systemd", "/var/lib/sudo", "/var/lib/dbus", "/etc/hostname", "/etc/machine-id"),
+    *("/etc/ssh/ssh_host_*", "/etc/*-", "/etc/shadow", "/var/l??/*search/*", "/data/*/*"),
+)  # fmt: skip
+_ALL = r"""
+sudo find / -xdev \( PRUNED \) -prune -o -printf '%p\t%y %u:%g %m %l\n'
+sudo find / -xdev \( PRUNED \) -prune -o -type f -exec md5sum {} + | sed -E 's/^([^ ]*)  (.*)/content of \2\t\1/'
+printf 'held\t%s\n' "$(apt-mark showhold | xargs)"
+printf 'enabled\t%s\n' "$(systemctl is-enabled ENGINE)"
+printf 'account\t%s\n' "$(id ENGINE)"
+sudo sed 's/   */\t/' /proc/$(systemctl show -p MainPID --value ENGINE)/limits
+""".replace("PRUNED", " -o ".join(f"-path '{path}'" for path in _OF_THE_HOST))
+# The only settings that may differ.
+_OF_THE_PLACE = re.compile(
+    r"(network\.host|node\.name|node\.attr\.rack|discovery\.seed_hosts|cluster\.initial_\w+"
+    r"|cluster\.routing\.allocation\.awareness\.force\.rack\.values):"
+)
+
+
+def all_of(rack: Rack, host: str, engine: str = "opensearch") -> dict[str, str]:
+    """Return each file of the host with owner, mode and content, and how its engine is installed and runs."""
+    lines = rack.run(host, _ALL.replace("ENGINE", engine)).splitlines()
+    found = dict(line.split("\t", 1) for line in lines)
+    settings = rack.run(host, f"sudo cat /etc/{engine}/{engine}.yml").splitlines()
+    found[f"content of /etc/{engine}/{engine}.yml"] = "\n".join(one for one in settings if not _OF_THE_PLACE.match(one))
+    return found
+
+
+def assert_same(old: dict[str, str], new: dict[str, str], *, own: Collection[str]) -> None:
+    """`own`: the files with the host's own certificate and key. Their content must differ, and nothing else."""
+    different = {name: (old.get(name), new.get(name)) for name in old | new if old.get(name) != new.get(name)}
+    assert different.keys() == {f"content of {path}" for path in own}, "\n".join(map(str, different.items()))

@@ -1,0 +1,71 @@
+"""Run the cluster `books` with one, two or three nodes: OpenSearch 2.19.4 or Elasticsearch 7.17, both from apt.
+
+Each node is master-eligible, holds data, and may keep snapshots in /srv/backups. The hosts' sources also offer the
+release in TARGETS. The first run installs a cluster and saves its disks. Later runs only boot copies of them.
+"""
+
+from __future__ import annotations
+
+import json
+import shutil
+import sys
+from collections.abc import Mapping
+from dataclasses import replace
+from datetime import UTC, datetime
+from functools import partial
+from pathlib import Path
+
+from shardlift.engine.roles import role_of
+from shardlift.model import EngineKind
+from tests.support.real_hosts import archives, base, books, package_files, package_scripts, packages
+from tests.support.real_hosts.books import HOSTS, Books
+from tests.support.real_hosts.rack import BACKUPS, Rack, address
+
+VERSIONS = {"opensearch": books.VERSION, "elasticsearch": packages.ELASTICSEARCH_7}
+TARGETS = {"opensearch": "opensearch:3.4.0", "elasticsearch": "elasticsearch:8.19.0"}
+_FIRST = {"opensearch": "cluster.initial_cluster_manager_nodes", "elasticsearch": "cluster.initial_master_nodes"}
+_INSTALL_ELASTICSEARCH = f"""
+set -e
+printf 'deb [trusted=yes] file:/srv/share/%s ./\\n' repo-elastic-7 repo-elastic |
+    sudo tee /etc/apt/sources.list.d/elastic.list
+sudo apt-get -qq update
+sudo apt-get -qqy install elasticsearch={packages.ELASTICSEARCH_7} >/dev/null
+sudo tar -x --no-same-owner -C /etc/elasticsearch
+sudo rm /etc/elasticsearch/elasticsearch.service
+sudo chown -R root:elasticsearch /etc/elasticsearch
+sudo chmod -R u=rwX,g=rwX,o= /etc/elasticsearch
+sudo chmod g-w+s /etc/elasticsearch
+sudo systemctl enable -q --now --no-block elasticsearch
+"""
+
+
+def open_small_books(rack: Rack, engine: str, count: int, role: Mapping[str, object] | None = None) -> Books:
+    """Return the cluster on the first hosts of this rack, as new. This process must be on the hosts' network.
+
+    `role`: that of LOGIN, instead of the one for upgrades. /srv/backups is empty, and so are the other hosts.
+    """
+    modules = (base, package_files, package_scripts, packages, books, archives, sys.modules[__name__])
+    name = f"{engine}-{count}-{datetime.now(UTC):%Y-%m}"  # the certificates last for 90 days
+    cluster = Books(rack, Path(), engine, VERSIONS[engine], hosts=HOSTS[:count])
+    saved = base.shared(name, [Path(str(module.__file__)) for module in modules], partial(_make, cluster))
+    cluster = replace(cluster, saved=saved)
+    cluster.boot(saved=True)
+    for entry in (rack.home / "backups").iterdir():
+        shutil.rmtree(entry) if entry.is_dir() else entry.unlink()
+    role = role or role_of(EngineKind(engine), upgrades=True)
+    for host in cluster.hosts if engine == "elasticsearch" else ():
+        rack.run(host, "sudo tee /etc/elasticsearch/roles.yml", json.dumps({"shardlift": role}).encode())
+    cluster.wait()
+    if engine == "opensearch":
+        cluster.call("PUT", "/_plugins/_security/api/roles/shardlift", role).raise_for_status()
+    return cluster
+
+
+def _make(cluster: Books, folder: Path) -> None:
+    more = {
+        "discovery.seed_hosts": [address(name) for name in cluster.hosts],
+        _FIRST[cluster.engine]: list(cluster.hosts),
+        "path.repo": [BACKUPS],
+    }
+    install = books.install if cluster.engine == "opensearch" else partial(archives.install_by, _INSTALL_ELASTICSEARCH)
+    books.make(replace(cluster, saved=folder), partial(install, more=more))

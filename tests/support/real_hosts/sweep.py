@@ -1,0 +1,176 @@
+"""Makes each call of a command to a host fail in turn, once and permanently.
+
+Every run must end with all nodes serving, or print a command that gets there. No foreign file may change.
+
+The calls come from a run without faults. To save time, the printed command runs with the next fault already in place,
+so one task meets many faults before it must succeed. `SWEEP_FROM=20` skips the first 20 calls.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import subprocess
+import time
+from abc import ABC, abstractmethod
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Any
+
+import httpx
+import pytest
+
+from tests.support.quick_start import Shardlift
+from tests.support.real_hosts.installed_agent import INJECTED
+from tests.support.real_hosts.operators import Task
+from tests.support.real_hosts.upgrades import shown
+
+_TIMEOUT_S = 180
+_RECOVERY_COMMAND = re.compile(r"^ +shardlift (task retry .*)", re.MULTILINE)
+
+
+def find_trigger(calls: list[str], position: int) -> list[str]:
+    """Return this call with as many predecessors as distinguish it from all earlier calls, and at least one."""
+    for start in reversed(range(position)):
+        trigger = calls[start : position + 1]
+        if all(calls[earlier : earlier + len(trigger)] != trigger for earlier in range(start)):
+            return trigger
+    return calls[:1]
+
+
+class Sweep(ABC):
+    """Runs one command repeatedly on the same cluster. Shardlift itself restores the starting state."""
+
+    words: tuple[str, ...]
+    name: str
+    target: str
+    node_count: int
+
+    def __init__(self, operator: Any, agent: Any, host: str) -> None:
+        """`operator`: like `Operator`, with the cluster adopted as `name`. `agent`: like `InstalledAgent`."""
+        self.operator, self.agent, self.home, self.host = operator, agent, operator.home, host
+        self._foreign = self.list_foreign_files()
+        self._printed_command: Sequence[str] = ()
+        self._task_start = 0  # earlier calls belong to the initial check, which a retry does not repeat
+        self.hidden_causes: list[list[str]] = []
+
+    @abstractmethod
+    def prepare(self) -> None:
+        """Get ready for the command, and set `host` to the host that it will change."""
+
+    @abstractmethod
+    def call(self, method: str, path: str) -> httpx.Response:
+        """Send a request to the node on `host`."""
+
+    @abstractmethod
+    def list_foreign_files(self) -> object:
+        """Return the state of all files that Shardlift must leave alone."""
+
+    @abstractmethod
+    def assert_restored(self) -> None:
+        """Assert that the cluster and its hosts are in their starting state."""
+
+    def sweep(self) -> None:
+        calls = self.discover_calls()
+        print("==== calls:", *calls)
+        assert {"stop", "start"} <= {*calls}
+        repeated = self.fail_each(calls, range(int(os.environ.get("SWEEP_FROM", "0")), len(calls)), permanent=True)
+        self.fail_each(calls, repeated, permanent=False)  # for all others, that would be the same run again
+        assert self.hidden_causes == [], "the output must show the agent's error"
+
+    def list_versions(self) -> list[str]:
+        return self.call("GET", "/_cat/nodes?h=version").text.split()
+
+    def discover_calls(self) -> list[str]:
+        self.prepare()
+        self.agent.reset(self.host)
+        self.operator.run(*self.words)
+        self.agent.wait_for_cleanup(self.host)
+        calls = self.agent.list_calls(self.host)
+        self.finish()
+        return calls
+
+    def fail_each(self, calls: list[str], positions: Sequence[int], *, permanent: bool) -> list[int]:
+        """Return the positions of the calls whose verb failed more than once."""
+        repeated = []
+        for position in positions:
+            print(f"==== {time.strftime('%X')} call {position}, {calls[position]}, {permanent=}")
+            for _ in range(2):  # if a retry skips the call and succeeds, start a new task
+                start = self._task_start if self._printed_command else 0
+                if failures := self._fail_call(find_trigger(calls[start:], position - start), permanent=permanent):
+                    break
+            assert failures, f"call {position} did not occur"
+            if self._printed_command and not self._task_start:
+                self._task_start = position
+            if failures > 1:
+                repeated.append(position)
+        self.finish()
+        return repeated
+
+    def _fail_call(self, trigger: list[str], *, permanent: bool) -> int:
+        """Start or continue the task with a fault. Return the number of failed calls."""
+        if not self._printed_command:
+            self.prepare()
+        before = self._get_task()
+        self.agent.inject(self.host, *trigger, permanent=permanent)
+        code, printed = self._run_with_fault(self._printed_command or self.words)
+        if code == 0:
+            self.agent.wait_for_cleanup(self.host)
+        failures, serving, task = self.agent.repair(self.host), self._is_serving(), self._get_task()
+        print(f"==== {code=}, {failures=}, {serving=}, {task['kind']} {task['status']}")
+        assert "Traceback" not in printed
+        if code and INJECTED not in " ".join(printed.split()):
+            assert failures, "the command has failed without a fault"
+            self.hidden_causes.append(trigger or [printed])
+        assert self.list_foreign_files() == self._foreign
+        if code and all(task[field] == before[field] for field in ("task_id", "status", "ended_at")):
+            assert serving or self._printed_command, "a refused command has stopped a node"
+        elif task["status"] == "SUCCESS":  # possibly an automatic rollback
+            self._printed_command = ()
+            self.finish()
+        else:
+            found = _RECOVERY_COMMAND.findall(printed)
+            assert found, "the task has failed, and no command was printed"
+            self._printed_command = found[-1].split()
+            if task["kind"] == "ROLLING_BACK" and "rollback" not in self.words:  # an automatic one
+                self.finish()
+        return failures
+
+    def finish(self) -> None:
+        """Run the last printed command without a fault. All nodes must then serve. Restore the starting state."""
+        if self._printed_command:
+            self.operator.run(*self._printed_command)
+            self._printed_command = ()
+        assert self._is_serving()
+        if self._get_task()["status"] == "RUNNING":  # the rejection was refused, so the canary is still waiting
+            self.operator.run(*self.words)
+        if self.list_versions() == [self.target]:
+            self.operator.run("task", "rollback", self.name, "--yes", "--no-rehearse", "--watch")
+        self.assert_restored()
+
+    def _run_with_fault(self, words: Sequence[str]) -> tuple[int, str]:
+        """Return exit code and output. If the task reports that it is waiting because of the fault, remove that."""
+        output = self.home / "output"
+        output.write_text("")
+        process = Shardlift(self.home, *words, output=output)
+        try:
+            for _ in range(_TIMEOUT_S // 5):
+                with suppress(subprocess.TimeoutExpired):
+                    return process.wait(5), output.read_text()
+                if INJECTED in json.dumps((shown(self.home, self.name) or {}).get("waits")):
+                    self.agent.repair(self.host)
+            pytest.fail("the command neither exits nor reports the cause")
+        finally:
+            process.kill()
+            print(output.read_text())
+
+    def _get_task(self) -> Task:
+        return self.operator.wait_for(bool)
+
+    def _is_serving(self) -> bool:
+        health = f"/_cluster/health?wait_for_status=green&wait_for_nodes={self.node_count}"
+        try:
+            return self.call("GET", health).is_success
+        except httpx.TransportError:
+            return False
