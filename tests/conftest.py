@@ -26,6 +26,23 @@ if TYPE_CHECKING:
     from tests.support.api.api_world import World
     from tests.support.clusters.worlds import Lab
 
+# pytest shows the values in a failed assertion only for test modules, plugins and the modules registered here.
+pytest.register_assert_rewrite(
+    "tests.support.api.css_snapshots",
+    "tests.support.api.server_process",
+    "tests.support.api.web_sessions",
+    "tests.support.compose.fake_upgrades",
+    "tests.support.compose.refusals",
+    "tests.support.engine.snapshot_steps",
+    "tests.support.fake_hosts.scripted_host",
+    "tests.support.real_hosts.recovery_contract",
+    "tests.support.tasks.canaries",
+    "tests.support.tasks.full_restarts",
+    "tests.support.tasks.manual_upgrades",
+    "tests.support.tasks.node_moves",
+    "tests.support.tasks.zone_migrations",
+)
+
 pytest_plugins = (
     "tests.support.cpu_time",  # --cpu-times lists the most expensive tests
     "tests.support.needs",  # skips what this machine cannot run, and says so at the end

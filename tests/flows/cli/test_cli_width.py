@@ -12,7 +12,7 @@ from rich.text import Text
 from tests.support.clusters.adopted_nodes import start  # noqa: F401 - a fixture
 from tests.support.clusters.rest_cluster import Member, RestCluster, serving
 from tests.support.terminal import too_wide
-from tests.unit.project.test_tools import load_tool
+from tests.support.tool_loader import load_tool
 
 NAME = "orders-of-the-western-warehouses"  # as long as a name may be
 SIMULATED = "--driver sim --data 1MiB --indices 2 --speed 5000"

@@ -3,65 +3,22 @@
 from __future__ import annotations
 
 import re
-from collections.abc import AsyncIterator
-from dataclasses import dataclass
-from pathlib import Path
 from typing import Any
-
-import httpx
-import pytest
-from fastapi import FastAPI
 
 from shardlift.background.notices import events_of
 from shardlift.execution.executor import Event
 from shardlift.model import SubStep, TaskStatus
 from shardlift.model.downtime import downtime_s
-from shardlift.server.app import create_app
 from shardlift.server.metrics import metrics_text
 from shardlift.summary.summaries import of_task_alone
-from tests.flows.execution.test_downtime import DATA, MASTER, submit
-from tests.support.api.api_client import ApiClient
-from tests.support.api.page_client import Browser, with_token
-from tests.support.clusters.worlds import NEW, Lab, once, open_lab
+from tests.support.api.lab_views import Views, views
+from tests.support.clusters.worlds import NEW, once
+from tests.support.tasks.full_restarts import DATA, MASTER, submit
+
+__all__ = ["views"]
 
 VIRTUAL_TIME = True
 HOUR_S = 3600
-
-
-@dataclass
-class Views:
-    lab: Lab
-    app: FastAPI
-    browser: Browser
-    token: str
-
-    async def call(self, method: str, path: str, **more: Any) -> httpx.Response:
-        headers = {"X-Auth-Token": self.token, "accept": "application/json"}
-        return await self.browser.request(method, path, headers=headers, **more)
-
-    async def get(self, path: str) -> dict[str, Any]:
-        return (await self.call("GET", f"/api/v1/{path}")).raise_for_status().json()
-
-    async def status(self) -> dict[str, Any]:
-        return await self.get(f"clusters/{self.lab.cluster.id}/status")
-
-    async def css(self) -> dict[str, Any]:
-        path = f"/v1.0/{self.lab.cluster.project_id}/clusters/{self.lab.cluster.id}"
-        return (await self.call("GET", path)).raise_for_status().json()
-
-    async def page(self, path: str) -> str:
-        """Return its words."""
-        self.app.state.renderings.changed()  # the server shares a rendering for a moment
-        html = (await self.browser.get(path)).raise_for_status().text
-        return " ".join(re.sub(r"<[^>]*>", "", html).split())
-
-
-@pytest.fixture
-async def views(fast_home: Path) -> AsyncIterator[Views]:
-    async with open_lab(fast_home, nodes=2, data_only=1) as lab:
-        api = ApiClient(lab.service, create_app(lab.service, clock=lab.clock), lab.clock)
-        token = (await lab.service.keys.create(lab.cluster.project_id, administrator=True)).token
-        yield Views(lab, api.app, await with_token(api, token), token)
 
 
 def offers(summary: dict[str, Any]) -> list[str]:

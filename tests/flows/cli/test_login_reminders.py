@@ -2,22 +2,19 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
-from typing import Any
-
 import pytest
 from rich.console import Console
 
 from shardlift.cli.display.layout import Sheet
 from shardlift.cli.display.summary import add_next_steps, add_summary
 from shardlift.engine.authentication import security_config_call
-from shardlift.model import Observation, Policy, Readiness, Strategy
+from shardlift.model import Policy, Readiness, Strategy
 from shardlift.model.authentication import AuthenticationMethod
 from shardlift.model.requests import RestartRequest
 from shardlift.server.app import create_app
-from shardlift.simulator.engine import SimEngine
 from tests.support.api.api_client import ApiClient
 from tests.support.api.page_client import with_token
+from tests.support.clusters.readiness import report_readiness
 from tests.support.clusters.worlds import Lab
 
 VIRTUAL_TIME = True
@@ -27,15 +24,6 @@ CASES = {
     "external": (Readiness(authentication=(INTERNAL, AuthenticationMethod("office", "ldap"))), "office (ldap)"),
     "unreadable": (Readiness(unread={security_config_call("_plugins").path: "403"}), "authentication methods"),
 }
-
-
-def report_readiness(lab: Lab, monkeypatch: pytest.MonkeyPatch, ready: Readiness) -> None:
-    class SecuredEngine(SimEngine):
-        async def observe(self, **options: Any) -> Observation:
-            seen = await super().observe(**options)
-            return replace(seen, readiness=seen.readiness and ready)
-
-    monkeypatch.setattr(lab.service.backend, "engine", lambda _cluster: SecuredEngine(lab.world))
 
 
 async def render_views(lab: Lab, *paths: str) -> list[str]:

@@ -10,15 +10,11 @@ import pytest
 from shardlift.errors import DriverError, RefusedError
 from shardlift.execution.executor import Event
 from shardlift.model import (
-    HookKind,
     Policy,
     StepStatus,
-    Strategy,
     SubStep,
-    Task,
     TaskKind,
     TaskStatus,
-    TrafficHook,
     WaitKind,
 )
 from shardlift.model.downtime import back_at, down_since, downtime_s
@@ -27,13 +23,11 @@ from shardlift.store.codec import plan_from, plan_to_json
 from shardlift.store.store import set_policy
 from shardlift.summary import standings
 from shardlift.summary.facts import users
-from tests.flows.execution.test_by_hand import Person
-from tests.support.clusters.worlds import NEW, OLD, Lab, once, open_lab
+from tests.support.clusters.worlds import NEW, Lab, once, open_lab
+from tests.support.tasks.full_restarts import DATA, DOWNTIME, HOOK, MASTER, assert_as_before, keeping, submit
+from tests.support.tasks.manual_upgrades import Person
 
 VIRTUAL_TIME = True
-DOWNTIME = Policy(downtime=True)
-HOOK = TrafficHook(HookKind.HAPROXY, socket="/run/haproxy.sock", backends=("nodes",))
-MASTER, DATA = "lab-1-ess-esn-1-1", "lab-1-ess-esn-2-1"
 
 
 @pytest.fixture
@@ -41,23 +35,6 @@ async def lab(fast_home: Path) -> AsyncIterator[Lab]:
     async with open_lab(fast_home, nodes=2, data_only=1) as made:
         await made.service.set_hook(made.cluster.id, HOOK)
         yield made
-
-
-async def submit(lab: Lab, policy: Policy = DOWNTIME) -> Task:
-    return await lab.submit(Strategy.IN_PLACE, policy=policy)
-
-
-def keeping(lab: Lab) -> set[str]:
-    return {name for name, node in lab.world.nodes.items() if node.kept}
-
-
-async def assert_as_before(lab: Lab) -> None:
-    cluster = await lab.service.cluster(lab.cluster.id)
-    assert (cluster.kept, keeping(lab), cluster.image_id) == (None, set(), OLD.id)
-    assert {node.image_id for node in cluster.nodes} == {OLD.id}
-    assert (lab.versions(), lab.settings, lab.world.without_clients) == ({"2.19.4"}, ({}, {}, set()), set())
-    assert all(node.working for node in lab.world.nodes.values())
-    assert lab.world.lost() == {}
 
 
 async def test_all_is_kept_before_a_node_changes_and_all_have_changed_before_one_starts(lab: Lab) -> None:

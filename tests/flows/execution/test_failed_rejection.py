@@ -11,9 +11,9 @@ from shardlift.errors import DriverError
 from shardlift.execution.executor import Event
 from shardlift.model import SubStep, Task, TaskStatus
 from shardlift.store.store import set_policy
-from tests.flows.execution.test_by_hand import Person
-from tests.flows.execution.test_rejection import HOOK, assert_taken_back, is_kept_out, waiting
 from tests.support.clusters.worlds import NEW, OLD, Lab, once
+from tests.support.tasks.canaries import HOOK, assert_taken_back, is_kept_out, waiting
+from tests.support.tasks.manual_upgrades import Person
 
 VIRTUAL_TIME = True
 

@@ -13,32 +13,18 @@ from shardlift.errors import DriverError
 from shardlift.execution.executor import Event
 from shardlift.model import AWARE_OF, Severity, TaskStatus
 from shardlift.model.requests import MigrateRequest
-from tests.flows.execution.test_moves import assert_moved
 from tests.support.clusters.worlds import Lab, once
+from tests.support.tasks.node_moves import assert_moved
+from tests.support.tasks.zone_migrations import AFTER, BEFORE, DURING, SPREAD, A, B, C, D, assert_apart, migrate
 
 VIRTUAL_TIME = True
 FORCED_ZONES = "cluster.routing.allocation.awareness.force.zone.values"
-A, B, C, D = "zone-a", "zone-b", "zone-c", "zone-d"
-BEFORE, DURING, AFTER = f"{A},{B},{C}", f"{A},{B}", f"{A},{B},{D}"
-SPREAD = f"{A},{B},{C}"
 pytestmark = pytest.mark.lab(nodes=6, zones=(A, B, C))
 
 
 def aware(lab: Lab, forced: str, layer: str = "persistent") -> None:
     lab.world.put_cluster_setting("persistent", AWARE_OF, "zone")
     lab.world.put_cluster_setting(layer, FORCED_ZONES, forced)
-
-
-def migrate(lab: Lab, source: str = C, target: str = D) -> MigrateRequest:
-    return MigrateRequest(lab.cluster.id, source, target)
-
-
-def assert_apart(lab: Lab) -> None:
-    assert lab.world.lost() == {}
-    assert not lab.world.routing.unassigned()
-    for group in {copy.group for copy in lab.world.copies}:
-        zones = [lab.world.nodes[copy.node or ""].zone for copy in lab.world.group(group)]
-        assert len({*zones}) == len(zones), group
 
 
 @pytest.mark.lab(nodes=6, zones=(A, B, C), replicas=2)

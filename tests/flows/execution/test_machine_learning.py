@@ -6,8 +6,8 @@ import pytest
 
 from shardlift.errors import EngineError
 from shardlift.model import Policy, Strategy, SubStep
-from tests.flows.execution.test_rejection import waiting
 from tests.support.clusters.worlds import Lab
+from tests.support.tasks.canaries import waiting
 
 VIRTUAL_TIME = True
 BOTH = {"ml", "transform"}

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping
 from dataclasses import replace
 
 import pytest
@@ -11,26 +10,15 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from shardlift.errors import BusyError, NotFoundError, RefusedError, UsageError
-from shardlift.model import CopyState, InstanceType, SubStep, Task, TaskKind, TaskStatus
+from shardlift.model import CopyState, InstanceType, SubStep, TaskKind, TaskStatus
 from shardlift.model.requests import MigrateRequest, ReplaceRequest, RestartRequest
 from shardlift.planning.plan.zone_changes import spread
 from shardlift.store.journal import Journal
-from tests.support.clusters.worlds import NEW, OLD, Lab, make_cluster
+from tests.support.clusters.worlds import NEW, Lab, make_cluster
+from tests.support.tasks.node_moves import assert_moved
 
 VIRTUAL_TIME = True
 A, B, C = "zone-a", "zone-b", "zone-c"
-
-
-async def assert_moved(lab: Lab, task: Task, persistent: Mapping[str, str] | None = None) -> Task:
-    """Assert that the task succeeded, and that the database knows where the nodes are now."""
-    done = await lab.assert_success(task.id, persistent)
-    lab.assert_no_work_twice()
-    after = await lab.service.cluster(lab.cluster.id)
-    same = [(node.id, node.name, node.address) for node in lab.cluster.nodes]
-    assert [(node.id, node.name, node.address) for node in after.nodes] == same
-    assert {node.name: node.zone for node in after.nodes} == {node.name: node.zone for node in lab.world.nodes.values()}
-    assert after.image_id == OLD.id
-    return done
 
 
 def migrate(lab: Lab, source: str = A, target: str = C, **more: str) -> MigrateRequest:

@@ -16,16 +16,12 @@ from shardlift.execution.executor import Event
 from shardlift.model import (
     EXCLUDE_NAME,
     EngineKind,
-    HookKind,
     Image,
     Policy,
-    StepStatus,
     Strategy,
     SubStep,
     Task,
-    TaskKind,
     TaskStatus,
-    TrafficHook,
     UpgradePathStatus,
     WaitAction,
     WaitKind,
@@ -37,46 +33,11 @@ from shardlift.simulator.driver import SimDriver
 from shardlift.simulator.parts import IndexSpec
 from shardlift.store.rejection import request_rejection
 from shardlift.store.store import set_policy
-from tests.flows.execution.test_by_hand import Person
 from tests.support.clusters.worlds import NEW, OLD, Lab, once, open_lab
+from tests.support.tasks.canaries import CANARY, HOOK, assert_taken_back, is_kept_out, until_it_waits, waiting
+from tests.support.tasks.manual_upgrades import Person
 
 VIRTUAL_TIME = True
-CANARY = Policy(canary=True)
-HOOK = TrafficHook(HookKind.HAPROXY, socket="/run/haproxy.sock", backends=("nodes",))
-
-
-async def until_it_waits(lab: Lab, task: Task) -> Task:
-    """Let the canary wait, and end the process that drives the task."""
-    async with lab.driven():
-        task = await lab.until_blocked(task, "approval")
-    await lab.service.leases.reap("test:")
-    assert task.status is TaskStatus.RUNNING, task.fail_message
-    return task
-
-
-async def waiting(lab: Lab, strategy: Strategy = Strategy.IN_PLACE) -> Task:
-    return await until_it_waits(lab, await lab.submit(strategy, policy=CANARY))
-
-
-async def assert_taken_back(lab: Lab, upgrade: Task, old: Image = OLD) -> Task:
-    """Assert all that must be true after a rejection, whatever crashed on the way. Return the rejection."""
-    rejection, ended = await lab.assert_success(upgrade.rejection_id), await lab.task(upgrade)
-    assert (rejection.kind, rejection.total) == (TaskKind.REJECTING, upgrade.total[:1])
-    assert (ended.status, ended.rejected, ended.completed) == (TaskStatus.FAILED, True, ())
-    assert StepStatus.RUNNING not in {row.status for row in ended.steps}
-    assert {(node.engine, node.version, node.up) for node in lab.world.nodes.values()} == {
-        (old.engine, old.version, True)
-    }
-    cluster = await lab.service.cluster(lab.cluster.id)
-    assert {cluster.image_id, *(node.image_id for node in cluster.nodes)} == {old.id}
-    assert not any(disk for node in lab.world.nodes.values() for disk in node.set_aside.values())
-    assert (lab.world.without_clients, await lab.service.leases.claimable()) == (set(), ())
-    return rejection
-
-
-def is_kept_out(lab: Lab, canary: str) -> bool:
-    lab.world.advance()
-    return lab.world.persistent.get(EXCLUDE_NAME) == canary and not lab.world.placed_on(canary)
 
 
 async def test_a_rejected_master_hands_over_and_joins_empty(lab: Lab) -> None:

@@ -12,8 +12,8 @@ from shardlift.execution.executor import Event
 from shardlift.model import Policy, Strategy, Task, TaskStatus, WaitKind
 from shardlift.model.requests import RestartRequest
 from shardlift.simulator.parts import MIB, IndexSpec
-from tests.flows.execution.test_by_hand import BY_HAND, Person
 from tests.support.clusters.worlds import Lab, once
+from tests.support.tasks.manual_upgrades import BY_HAND, Person
 
 VIRTUAL_TIME = True
 PIN, LIMIT = "index.routing.allocation.require._name", "index.routing.allocation.total_shards_per_node"

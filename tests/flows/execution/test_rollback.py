@@ -13,9 +13,9 @@ from shardlift.execution.executor import Event
 from shardlift.model import SubStep, Task, TaskStatus
 from shardlift.model.requests import RestartRequest
 from shardlift.simulator.parts import MIB, IndexSpec
-from tests.flows.execution.test_by_hand import Person
-from tests.flows.execution.test_downtime import DATA, DOWNTIME, HOOK, MASTER, assert_as_before, keeping, submit
 from tests.support.clusters.worlds import NEW, Lab, once, open_lab
+from tests.support.tasks.full_restarts import DATA, DOWNTIME, HOOK, MASTER, assert_as_before, keeping, submit
+from tests.support.tasks.manual_upgrades import Person
 
 VIRTUAL_TIME = True
 

@@ -17,8 +17,8 @@ from shardlift.store.history import forget_before
 from shardlift.store.tables import step
 from shardlift.summary import standings
 from shardlift.summary.facts import last_snapshot
-from tests.flows.execution.test_downtime import DOWNTIME, submit
 from tests.support.clusters.worlds import NEW, Crash, Lab, open_lab
+from tests.support.tasks.full_restarts import DOWNTIME, submit
 
 VIRTUAL_TIME = True
 pytestmark = pytest.mark.databases

@@ -6,8 +6,8 @@ import pytest
 
 from shardlift.model import CopyState, Strategy, TaskStatus
 from shardlift.model.requests import MigrateRequest, ReplaceRequest, RestartRequest
-from tests.flows.execution.test_moves import assert_moved
 from tests.support.clusters.worlds import Lab
+from tests.support.tasks.node_moves import assert_moved
 
 VIRTUAL_TIME = True
 

@@ -10,8 +10,8 @@ import pytest
 from shardlift.errors import EngineError
 from shardlift.execution.executor import Event
 from shardlift.model import SubStep, TaskStatus
-from tests.flows.execution.test_downtime import DATA, MASTER, assert_as_before, submit
 from tests.support.clusters.worlds import NEW, Lab, once, open_lab
+from tests.support.tasks.full_restarts import DATA, MASTER, assert_as_before, submit
 
 VIRTUAL_TIME = True
 DELAY = "gateway.recover_after_time"

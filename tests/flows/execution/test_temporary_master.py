@@ -14,8 +14,8 @@ from shardlift.model import EngineKind, InstanceType, Task, TaskStatus
 from shardlift.model.requests import MigrateRequest
 from shardlift.server.native.schemas.checks import CheckAnswer
 from shardlift.simulator.build import sim_image
-from tests.flows.execution.test_moves import assert_moved
 from tests.support.clusters.worlds import Lab, open_lab
+from tests.support.tasks.node_moves import assert_moved
 
 VIRTUAL_TIME = True
 A, B, C, D = "zone-a", "zone-b", "zone-c", "zone-d"

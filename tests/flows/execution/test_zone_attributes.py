@@ -8,9 +8,9 @@ from shardlift.errors import DriverError, EngineError
 from shardlift.execution.executor import Event
 from shardlift.model import AWARE_OF, AWARENESS, BALANCE, Severity, TaskStatus
 from shardlift.simulator.parts import IndexSpec
-from tests.flows.execution.test_forced_zones import AFTER, BEFORE, DURING, SPREAD, A, B, C, D, assert_apart, migrate
-from tests.flows.execution.test_moves import assert_moved
 from tests.support.clusters.worlds import Lab, once
+from tests.support.tasks.node_moves import assert_moved
+from tests.support.tasks.zone_migrations import AFTER, BEFORE, DURING, SPREAD, A, B, C, D, assert_apart, migrate
 
 VIRTUAL_TIME = True
 FORCED = AWARENESS + "force.rack.values"

@@ -3,7 +3,6 @@
 import os
 import re
 import subprocess
-from collections.abc import Sequence
 
 import pytest
 
@@ -13,6 +12,7 @@ from shardlift.hosts.agent.node import UnitProcess, UnitState
 from shardlift.hosts.agent.systemd import AGENT, HostAgent, JobState
 from shardlift.hosts.protocol import Completed
 from shardlift.model import PluginSeen
+from tests.support.fake_hosts.scripted_host import FakeHost, installed_agent
 
 PROGRAM = agent.program().decode()
 UNIT, KEY, PACKAGE, VERSION, NAME = "opensearch.service", "task-1", "opensearch", "3.4.0", "opensearch.yml"
@@ -118,32 +118,6 @@ def test_the_agent_accepts_ordinary_names(unit, name):
     ended = run("saved", "test-accepts-names", unit, name)
     assert ended.returncode == 1
     assert "is not running as root" in ended.stderr
-
-
-class FakeHost:
-    """Answers `as_root` by the first pattern that the command contains, or else like a shell without that command."""
-
-    name = "h1"
-
-    def __init__(self, **answers: Completed | str) -> None:
-        self.answers = answers
-        self.commands: list[Sequence[str]] = []
-
-    async def run(self, argv, *, stdin=b"", timeout_s):
-        """Respond to the search for missing programs, the only command that does not run as root. None is missing."""
-        assert any("absent" in word for word in argv), argv
-        return Completed(0, b"", "")
-
-    async def as_root(self, argv, *, stdin=b"", timeout_s):
-        self.commands.append(tuple(argv))
-        for word, answer in self.answers.items():
-            if word in argv or (word == "uploaded" and argv[0] == "sh" and argv[1] != "-c"):
-                return Completed(0, answer.encode(), "") if isinstance(answer, str) else answer
-        return Completed(1, b"", f"sudo: {argv[0]}: command not found\n")
-
-
-def installed_agent(**answers: Completed | str) -> FakeHost:
-    return FakeHost(version=f"digest\t{agent.digest()}\n", **answers)
 
 
 async def test_an_installed_agent_answers():

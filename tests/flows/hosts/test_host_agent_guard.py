@@ -9,8 +9,8 @@ import pytest
 
 from shardlift.hosts.agent.systemd import HostAgent
 from shardlift.hosts.protocol import Completed
-from tests.flows.hosts.test_host_agent import FakeHost, installed_agent
 from tests.support.fake_hosts.agent_shell import AgentShell, agent_shell
+from tests.support.fake_hosts.scripted_host import FakeHost, installed_agent
 
 # systemd, with one unit. It starts nothing whose condition fails, and says that it has done so.
 SYSTEMCTL = r"""

@@ -12,8 +12,8 @@ import pytest
 from shardlift.hosts.agent.systemd import HostAgent
 from shardlift.model import HostReport
 from shardlift.model.host_report import PasswordSource
-from tests.flows.hosts.test_host_agent import installed_agent
 from tests.support.fake_hosts.agent_shell import AgentShell, agent_shell
+from tests.support.fake_hosts.scripted_host import installed_agent
 
 VARIABLE = "OPENSEARCH_KEYSTORE_PASSPHRASE_FILE"
 # The vendor's unit. `show` prints only the properties that it is asked for; `own` has those of a drop-in.

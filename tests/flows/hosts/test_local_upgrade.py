@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import shutil
-from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 
@@ -13,29 +12,10 @@ import pytest
 from shardlift.errors import DriverError
 from shardlift.model import EngineKind
 from tests.support.engine.plugin import install
-from tests.support.fake_hosts.driver_fakes import FakeHost, make_archive, make_image, open_home
+from tests.support.fake_hosts.driver_fakes import FakeHost, make_archive, make_image
+from tests.support.fake_hosts.edited_node import KEY, edit, host
 
-KEY = "task-1"
-
-
-@pytest.fixture
-def host() -> Iterator[FakeHost]:
-    with open_home() as home:
-        yield FakeHost(home)
-
-
-async def edit(host: FakeHost) -> None:
-    """What an owner does to a node's configuration, and some data."""
-    config = host.root / "config"
-    (config / "jvm.options").write_text((config / "jvm.options").read_text().replace("9-:", "#9-:") + "-Dmine=1\n")
-    (config / "jvm.options.d").mkdir()
-    (config / "jvm.options.d" / "own.options").write_text("-Xlog:safepoint\n")
-    (config / "opensearch.keystore").write_text("secret")
-    for path, mode in (("jvm.options.d", 0o755), ("jvm.options.d/own.options", 0o644), ("opensearch.keystore", 0o644)):
-        (config / path).chmod(mode)  # whatever the umask, the engine can read them
-    with (config / "opensearch.yml").open("a") as yml:
-        yml.write("node.roles: [master]  # ours\ngateway.expected_nodes: 3\nindices.recovery.max_bytes_per_sec: 1mb\n")
-    (host.root / "data" / "indices").write_text("rows")
+__all__ = ["host"]
 
 
 async def test_create_adapts_the_configuration_to_the_node(host: FakeHost) -> None:

@@ -27,9 +27,9 @@ from shardlift.model import Simulation, TaskStatus
 from shardlift.model.requests import UpgradeRequest
 from shardlift.server.connections import connections_max, listen, raise_descriptor_limit
 from shardlift.server.http_server import LimitedHttp
-from tests.flows.server.test_serve import serving
-from tests.flows.simulator.test_sim_clusters import NEW, created, opened
 from tests.support.api.served import served
+from tests.support.api.server_process import serving
+from tests.support.clusters.simulated_service import NEW, created, opened
 from tests.support.fake_hosts.certificates import Authority, trusting
 
 PATIENCE_S = 30

@@ -16,7 +16,7 @@ from shardlift.config.settings import Settings
 from shardlift.errors import UsageError
 from shardlift.server import serve
 from shardlift.system.tls import check_files, client_context
-from tests.flows.server.test_serve import serving
+from tests.support.api.server_process import serving
 from tests.support.fake_hosts.certificates import NOW, Authority
 
 

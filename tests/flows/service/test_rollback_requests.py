@@ -12,11 +12,11 @@ from shardlift.execution.executor import Event
 from shardlift.hosts.activity import doing
 from shardlift.model import Node, Rehearsal, SubStep, Task, TaskStatus
 from shardlift.simulator.driver import SimDriver
-from tests.flows.cli.test_downtime_views import Views, views
-from tests.flows.execution.test_downtime import DATA, submit
 from tests.support.api.api_client import ApiClient
+from tests.support.api.lab_views import Views, views
 from tests.support.api.page_client import with_token
 from tests.support.clusters.worlds import OLD, once
+from tests.support.tasks.full_restarts import DATA, submit
 
 __all__ = ["views"]
 

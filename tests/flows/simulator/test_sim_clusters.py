@@ -13,37 +13,15 @@ from pathlib import Path
 
 import pytest
 
-from shardlift.config.settings import Settings
 from shardlift.errors import BusyError, DriverError, UsageError
 from shardlift.execution.executor import Event
-from shardlift.model import Cluster, InstanceType, Policy, Simulation, Strategy, Task, TaskStatus
-from shardlift.model.requests import CreateCluster, NodeGroup, RestartRequest, UpgradeRequest
-from shardlift.server.backends import open_backend
-from shardlift.service.opening import open_service
+from shardlift.model import InstanceType, Policy, Simulation, Strategy, Task, TaskStatus
+from shardlift.model.requests import NodeGroup, RestartRequest, UpgradeRequest
 from shardlift.service.service import Service
 from shardlift.simulator import saved
 from shardlift.work.runner import Runner
-from tests.support.databases.empty_database import copy_database
+from tests.support.clusters.simulated_service import NEW, created, opened
 from tests.support.forked import exit_code, fork
-
-OLD, NEW = "opensearch:2.19.4", "opensearch:3.4.0"
-FAST = Simulation(speed=2000)
-
-
-@asynccontextmanager
-async def opened(home: Path, *, in_memory: bool = False) -> AsyncIterator[Service]:
-    settings = Settings(home=home)
-    copy_database(settings.database_path)
-    async with open_service(settings, backend=open_backend(settings, in_memory=in_memory)) as service:
-        yield service
-
-
-async def created(service: Service, name: str = "books", **more: object) -> Cluster:
-    projects = await service.projects()
-    project_id = projects[0].id if projects else (await service.create_project("p")).project_id
-    groups = more.pop("groups", (NodeGroup(InstanceType.ESS, 3),))
-    asked = {"image": OLD, "zones": ("a", "b", "c"), "driver": "sim", "simulation": FAST, **more}
-    return await service.create_cluster(CreateCluster(project_id, name, groups=groups, **asked))
 
 
 @asynccontextmanager

@@ -6,7 +6,7 @@ import pytest
 
 from shardlift.model import HostSeen, Policy, Readiness, Strategy
 from shardlift.model.requests import UpgradeRequest
-from tests.flows.cli.test_login_reminders import report_readiness
+from tests.support.clusters.readiness import report_readiness
 from tests.support.clusters.worlds import NEW, Lab
 
 VIRTUAL_TIME = True

@@ -17,8 +17,8 @@ from shardlift.model import Task, TaskStatus
 from shardlift.service.service import Service
 from shardlift.store.tables import task
 from shardlift.work.runner import Runner
+from tests.support.clusters.many_clusters import many
 from tests.support.clusters.worlds import Lab
-from tests.unit.store.test_queue import many
 
 
 @asynccontextmanager

@@ -15,9 +15,9 @@ from typing import Any
 import httpx
 import pytest
 
-from tests.long.compose.test_faults import ROLLBACK, UPGRADE, assert_restored, assert_runs
 from tests.support.compose.docker_engine import REGISTRY, SSH_HOST, DockerEngine, running_engine
 from tests.support.compose.examples import FAKE, FAKE_NEW, FAKE_OLD, start_fake_node, write_fake_node
+from tests.support.compose.fake_upgrades import ROLLBACK, UPGRADE, assert_restored, assert_runs
 from tests.support.compose.images import HELPER
 from tests.support.compose.other_engines import ContainerdStore, Docker28, Podman, Rootless, RootlessWithoutCgroup
 from tests.support.compose.projects import NAME, OWNER, Project

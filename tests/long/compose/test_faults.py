@@ -17,27 +17,11 @@ from tests.support.compose.examples import (
     start_fake_node,
     write_fake_node,
 )
+from tests.support.compose.fake_upgrades import ROLLBACK, UPGRADE, assert_restored, assert_runs
 from tests.support.compose.projects import NAME, Project, has_ended
 from tests.support.compose.small_disk import filled, small_disk
 from tests.support.compose.wrapped_docker import WrappedDocker
 from tests.support.real_hosts.installed_agent import INJECTED
-
-UPGRADE = ("upgrade", NAME, "--to", FAKE_NEW, "--downtime", "--no-rehearse")
-ROLLBACK = ("task", "rollback", NAME, "--yes", "--no-rehearse")
-
-
-def assert_runs(project: Project, version: str) -> None:
-    assert project.list_versions() == [version]
-    assert project.call("HEAD", "/books").is_success
-    assert project.read(".env") == f"VERSION={version}\n"
-    assert not (project.directory / "audit/downgrade").exists(), "the old version was started on upgraded data"
-    project.assert_up_changes_nothing()
-
-
-def assert_restored(project: Project, files: object) -> None:
-    assert_runs(project, FAKE_OLD)
-    assert project.record_files() == files
-    project.assert_nothing_left()
 
 
 @pytest.mark.parametrize("event", ["acted", "begun"])

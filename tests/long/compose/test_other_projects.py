@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import shutil
 
-from tests.long.compose.test_refusals import CHECK, UPGRADE, refuse
 from tests.support.compose.examples import FAKE, FAKE_NEW, FAKE_OLD, start_fake_node
 from tests.support.compose.images import HELPER
 from tests.support.compose.projects import NAME, Project
+from tests.support.compose.refusals import CHECK, UPGRADE, refuse
 
 
 def test_a_second_project_in_the_directory_is_refused_until_it_has_its_own_files(project: Project) -> None:

@@ -13,22 +13,14 @@ from tests.support.compose.examples import (
     FAKE,
     FAKE_NEW,
     FAKE_OLD,
-    SECRET,
     start_fake_node,
     start_three_nodes,
     write_fake_node,
 )
 from tests.support.compose.projects import NAME, Project
+from tests.support.compose.refusals import CHECK, UPGRADE, refuse
 
-CHECK = ("check", NAME, "--to", FAKE_NEW, "--downtime")
-UPGRADE = ("upgrade", *CHECK[1:], "--no-rehearse", "--watch")
 _DATA = "      - data:/usr/share/opensearch/data\n"
-
-
-def refuse(project: Project, reason: str, *words: str, code: int = 3) -> str:
-    printed = project.assert_refused(reason, *(words or UPGRADE), code=code)
-    assert SECRET not in printed
-    return printed
 
 
 def follow_copy_remedy(project: Project, printed: str) -> None:

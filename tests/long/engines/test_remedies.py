@@ -28,10 +28,10 @@ from tests.support.engine import plugin
 from tests.support.engine.blocking_states import ALLOCATION, PIN, index_settings, new_index, persistent
 from tests.support.engine.cluster import RealCluster, linked_images, real_cluster, say
 from tests.support.engine.managed_cluster import ManagedCluster, managed_cluster, request_in
+from tests.support.planning.rule_cases import WARNS
 from tests.support.remedies import troubles
 from tests.support.remedies.cases import DOCUMENTS, UNKNOWN_LATER, UNKNOWN_TO_INDICES, filled
 from tests.support.remedies.reading import ways
-from tests.unit.planning.test_rules import WARNS
 
 pytestmark = pytest.mark.timeout(600)
 

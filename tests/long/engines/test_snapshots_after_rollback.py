@@ -9,32 +9,14 @@ import httpx
 import pytest
 
 from tests.support.engine.cluster import linked_images, real_home
-from tests.support.quick_start import Shardlift, command
+from tests.support.engine.snapshot_steps import printed, texts, write
+from tests.support.quick_start import command
 
 OLD, NEW = "opensearch:2.19.4", "opensearch:3.4.0"
 
 
-def write(client: httpx.Client, numbers: range, text: str) -> None:
-    for number in numbers:
-        client.put(f"/books/_doc/{number}", json={"text": text}).raise_for_status()
-    client.post("/books/_flush").raise_for_status()
-
-
-def texts(client: httpx.Client, index: str) -> list[str]:
-    hits = client.get(f"/{index}/_search?size=100").raise_for_status().json()["hits"]["hits"]
-    return sorted(hit["_source"]["text"] for hit in hits)
-
-
 def failure(home: Path, line: str) -> str:
     return printed(home, line, succeeds=False)
-
-
-def printed(home: Path, line: str, *, succeeds: bool = True) -> str:
-    output = home / "output"
-    output.unlink(missing_ok=True)
-    exit_code = Shardlift(home, *line.split(), output=output, errors=output).wait(600)
-    assert (exit_code == 0) == succeeds, output.read_text()
-    return " ".join(output.read_text().split())
 
 
 @pytest.mark.timeout(1800)

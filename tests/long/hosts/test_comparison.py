@@ -25,6 +25,7 @@ from tests.support.quick_start import command
 from tests.support.real_hosts import shop, zoo
 from tests.support.real_hosts.archives import TARGET, TARGET_ARCHIVE, open_archive_books
 from tests.support.real_hosts.books import Books
+from tests.support.real_hosts.comparison_results import sources, with_secret
 from tests.support.real_hosts.packages import ELASTICSEARCH_PLUGIN
 from tests.support.real_hosts.rack import BACKUPS, Rack, address
 from tests.support.real_hosts.shop import SECRET
@@ -102,15 +103,6 @@ def missed(found: dict[str, Any], engine: str) -> list[tuple[str, str]]:
     return [
         (change, words) for change, words in DIFFERENCES[engine] if not any(change == a and words in b for a, b in said)
     ]
-
-
-def sources(found: dict[str, Any]) -> dict[str, str]:
-    return {one["index"]: one["snapshot"] for one in found["copied"]}
-
-
-def with_secret(*folders: Path) -> list[str]:
-    files = [file for folder in folders for file in folder.rglob("*") if file.is_file()]
-    return sorted(file.name for file in files if SECRET.encode() in file.read_bytes())
 
 
 @pytest.mark.parametrize("engine", DIFFERENCES)

@@ -12,11 +12,11 @@ from shardlift.comparing.made import Coverage, made_for
 from shardlift.engine.roles import role_of
 from shardlift.model import EngineKind
 from shardlift.model.comparison import Described
-from tests.long.hosts.test_comparison import sources, with_secret
 from tests.support.engine.application import Application
 from tests.support.real_hosts import breaking_features as features
 from tests.support.real_hosts import shop, slow_logs
 from tests.support.real_hosts.books import Books
+from tests.support.real_hosts.comparison_results import sources, with_secret
 from tests.support.real_hosts.full_cluster import TARGET, application_of, create_full_cluster
 from tests.support.real_hosts.operators import operating
 from tests.support.real_hosts.rack import Rack

@@ -16,17 +16,17 @@ from shardlift.hosts.agent.systemd import AGENT
 from shardlift.model import Policy
 from shardlift.planning.advice.by_hand import restart_instruction
 from shardlift.watching.monitor import Reading
-from tests.long.hosts.test_replacements import give_certificate, spare
-from tests.long.hosts.test_restarts import _PASSWORD
 from tests.support.clusters.observations import NAMES, member
 from tests.support.clusters.samples import START
+from tests.support.clusters.summaries import GREEN, ONE, TWO
+from tests.support.planning.installations import OTHER, USUAL, nodes
+from tests.support.planning.installations import commands as commands_of_the_page
 from tests.support.quick_start import Shardlift, command
 from tests.support.real_hosts.books import SPARE, Books
+from tests.support.real_hosts.keystore import SET_KEYSTORE_PASSWORD
+from tests.support.real_hosts.spare_host import give_certificate, spare
 from tests.support.real_hosts.upgrades import adopt, log_in
 from tests.support.remedies.reading import commands
-from tests.unit.planning.test_products import OTHER, USUAL, nodes
-from tests.unit.planning.test_products import commands as commands_of_the_page
-from tests.unit.server.test_page_views import GREEN, ONE, TWO
 
 __all__ = ["spare"]
 
@@ -65,7 +65,7 @@ def test_a_unit_that_would_not_start_does_afterwards(
     fake_books.wait()
     assert rack.run("h1", "systemctl show -p MainPID opensearch") != before
 
-    rack.run("h1", _PASSWORD)
+    rack.run("h1", SET_KEYSTORE_PASSWORD)
     (remedy,) = remedies(fast_home, "set-environment", *reboot)
     rack.edit(
         "h1", commands(remedy)[0], *remedy.rpartition("then ")[2].replace("=FILE", "=/etc/opensearch.secret").split()

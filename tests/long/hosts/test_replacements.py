@@ -17,9 +17,11 @@ from tests.support.real_hosts.company import OWN_FILES, TRAITS
 from tests.support.real_hosts.packages import fakes
 from tests.support.real_hosts.rack import address
 from tests.support.real_hosts.sameness import all_of, assert_same
+from tests.support.real_hosts.spare_host import give_certificate, spare
 from tests.support.real_hosts.upgrades import RevivingServer, adopt, ended, log_in, nothing_left, shown, versions_of
 
-_CERTS = "/etc/opensearch/certs"
+__all__ = ["spare"]
+
 # The rehearsal runs no such commands, so it does not see that. Like a real node, it first writes the analyzer's state.
 _REFUSES = """
 sudo mkdir -p /etc/systemd/system/opensearch.service.d
@@ -52,27 +54,10 @@ sudo find /etc/opensearch /etc/systemd/system/opensearch.service.d /var/lib/open
 """
 
 
-@pytest.fixture
-def spare(fake_books: Books) -> Books:
-    """The cluster, and a new spare host with the same package source."""
-    rack = fake_books.rack
-    rack.join(SPARE)
-    rack.boot(SPARE)
-    rack.run(SPARE, f"sudo sed -i s,/repo,/{fakes().name}, /etc/apt/sources.list.d/local.list")
-    return fake_books
-
-
 def has_left(home: Path, task_id: str) -> bool:
     """Whether the node has moved: the sub-step after that has begun."""
     task = shown(home, task_id)
     return task is not None and task["steps"][SubStep.CONFIGURATION_RESTORATION]["status"] != "WAITING"
-
-
-def give_certificate(books: Books, host: str = SPARE) -> None:
-    """Put a certificate for the host where the nodes have theirs."""
-    for file in ("pem", "key"):
-        content = (books.ca.parent / f"{host}.{file}").read_bytes()
-        books.rack.run(host, f"sudo mkdir -p {_CERTS} && sudo tee {_CERTS}/node.{file} >/dev/null", content)
 
 
 def begin(home: Path, *words: str) -> str:

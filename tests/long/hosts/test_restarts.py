@@ -16,6 +16,7 @@ import pytest
 from tests.support.engine.server import Server
 from tests.support.quick_start import Shardlift, command
 from tests.support.real_hosts.books import HOSTS, Books
+from tests.support.real_hosts.keystore import SET_KEYSTORE_PASSWORD
 from tests.support.real_hosts.upgrades import RevivingServer, adopt, ended, log_in, nothing_left, shown, versions_of
 
 _BOOT = "cat /proc/sys/kernel/random/boot_id"
@@ -109,12 +110,6 @@ ExecStart=/usr/local/bin/java -c "sleep infinity; :" -Dopensearch.path.home=/usr
 END
 sudo systemctl daemon-reload && sudo systemctl restart opensearch-performance-analyzer
 """
-# As Elastic's manual says. The byte after the header of the keystore says that it has a password.
-_PASSWORD = """
-printf '\\001' | sudo dd of=/etc/opensearch/opensearch.keystore bs=1 seek=28 conv=notrunc status=none
-echo secret | sudo tee /etc/opensearch.secret
-sudo systemctl set-environment OPENSEARCH_KEYSTORE_PASSPHRASE_FILE=/etc/opensearch.secret
-"""
 
 
 def test_a_restart_is_refused_only_if_a_node_certainly_could_not_start_again(
@@ -132,7 +127,7 @@ def test_a_restart_is_refused_only_if_a_node_certainly_could_not_start_again(
             (one["subject"], one["severity"], one["evidence"]) for one in findings if one["rule"] == "node_can_start"
         }
 
-    rack.run("h1", _PASSWORD)
+    rack.run("h1", SET_KEYSTORE_PASSWORD)
     rack.run("h2", "echo 'deb file:/srv/share/none ./' | sudo tee /etc/apt/sources.list.d/local.list")
     rack.run("h3", _ANALYZER)
     before = found()

@@ -10,7 +10,6 @@ import pytest
 
 from shardlift.hosts.agent.compatibility import AGENT
 from shardlift.hosts.agent.systemd import program
-from tests.real.hosts.test_recovery_contract import assert_recovered, record_hosts, use_new_version
 from tests.support import needs
 from tests.support.engine.secured import LOGIN
 from tests.support.quick_start import command
@@ -18,6 +17,7 @@ from tests.support.real_hosts.fake_cluster import TARGET, add_fake_images
 from tests.support.real_hosts.operators import operating
 from tests.support.real_hosts.packages import fakes
 from tests.support.real_hosts.rack import Rack, temporary_rack
+from tests.support.real_hosts.recovery_contract import assert_recovered, record_hosts, use_new_version
 from tests.support.real_hosts.systems import build_debian_13, build_uutils_system
 from tests.support.real_hosts.untidy import DATA, create_untidy_cluster
 from tests.support.real_hosts.upgrades import node_ids, versions_of

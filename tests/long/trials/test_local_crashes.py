@@ -14,8 +14,8 @@ from typing import Any
 import pytest
 
 from shardlift.hosts.local.this_machine import FolderAgent, ThisMachine
-from tests.flows.hosts.test_local_upgrade import KEY, edit, host
 from tests.support.fake_hosts.driver_fakes import FakeHost
+from tests.support.fake_hosts.edited_node import KEY, edit, host
 from tests.support.forked import exit_code, fork
 
 __all__ = ["host"]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from functools import partial
 from pathlib import Path
 
@@ -10,11 +10,8 @@ import pytest
 
 from tests.support.real_hosts.books import HOSTS, INSTALL, Books, create, install
 from tests.support.real_hosts.fixtures import running_rack
+from tests.support.real_hosts.minimal_hosts import MINIMAL_HOST, CreateCluster
 from tests.support.real_hosts.rack import Rack
-
-CreateCluster = Callable[..., Books]
-
-MINIMAL_HOST = "sudo rm /usr/bin/python3* /usr/bin/dnf* /usr/bin/rpm* /usr/bin/cpio"  # the agent must not need them
 
 
 @pytest.fixture(scope="session")

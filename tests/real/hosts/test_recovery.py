@@ -10,7 +10,6 @@ from pathlib import Path
 import httpx
 import pytest
 
-from tests.real.hosts.conftest import MINIMAL_HOST, CreateCluster
 from tests.support.engine.application import PRODUCTS
 from tests.support.engine.secured import ADMIN, LOGIN
 from tests.support.engine.shelves import Shelves
@@ -25,6 +24,7 @@ from tests.support.real_hosts.full_cluster import (
     register_repository,
     store_dropped_setting,
 )
+from tests.support.real_hosts.minimal_hosts import MINIMAL_HOST, CreateCluster
 from tests.support.real_hosts.operators import operating
 from tests.support.real_hosts.rack import BACKUPS, Rack
 from tests.support.real_hosts.upgrades import REPLACED, node_ids, nothing_left, start_times, versions_of

@@ -5,54 +5,30 @@ The hosts, package managers and systemd are real. The engine is `tests/support/r
 
 from __future__ import annotations
 
-import asyncio
 from pathlib import Path
 
 import pytest
 
 from tests.support.real_hosts.books import VERSION, Books
 from tests.support.real_hosts.fake_cluster import KINDS, TARGET, add_fake_images, add_service_setting, break_version
-from tests.support.real_hosts.file_system import Files, list_differences, record_files
 from tests.support.real_hosts.operators import operating
 from tests.support.real_hosts.rack import Rack
-from tests.support.real_hosts.untidy import CONFIG, DATA, RENEW, RENEWED, create_untidy_cluster
-from tests.support.real_hosts.upgrades import REPLACED, node_ids, nothing_left, versions_of
+from tests.support.real_hosts.recovery_contract import (
+    _NEW_OPTION,
+    assert_recovered,
+    record_hosts,
+    use_new_version,
+)
+from tests.support.real_hosts.untidy import CONFIG, DATA, RENEW, create_untidy_cluster
+from tests.support.real_hosts.upgrades import REPLACED, node_ids, versions_of
 
 pytestmark = pytest.mark.parametrize("kind", KINDS)
 
-# The allowed differences, besides logs and package manager state. Each test checks the node's data separately.
-_ALLOWED = (f"{DATA}/nodes/0/*", f"{REPLACED}*")
 _SETTINGS = f"{CONFIG}/opensearch.yml"
-_NEW_OPTION = "-Dneeds.version=3"
-
-
-def record_hosts(books: Books) -> dict[str, Files]:
-    return {host: record_files(books.rack, host) for host in books.hosts}
-
-
-def use_new_version(books: Books, host: str) -> None:
-    """Renew the certificate and word lists, which must stay, and add a JVM option, which must be set aside."""
-    books.rack.run(host, f"sudo {RENEW} && echo {_NEW_OPTION} | sudo tee -a {CONFIG}/jvm.options")
 
 
 def assert_option_set_aside(books: Books, host: str) -> None:
     assert "jvm.options" in books.rack.run(host, f"sudo grep -rlFe {_NEW_OPTION} {REPLACED}")
-
-
-def assert_recovered(books: Books, before: dict[str, Files], recovered: str, *allowed: str) -> None:
-    """The old version is serving, and all hosts are as before, except for the renewed files on the recovered one."""
-    assert versions_of(books) == [VERSION] * len(books.hosts)
-    assert books.call("GET", "/_cluster/health").json()["status"] == "green"
-    assert not any(books.call("GET", "/_cluster/settings").json().values())
-    asyncio.run(nothing_left(books.rack, books.hosts, recovered=True))
-    for host, after in record_hosts(books).items():
-        old = before[host]
-        if host == recovered:
-            renewed = {path.replace(RENEWED, CONFIG): facts for path, facts in old.items() if path.startswith(RENEWED)}
-            differences = list_differences(old | renewed, after, (*_ALLOWED, *allowed))
-        else:
-            differences = list_differences(old, after, _ALLOWED)
-        assert not differences, "\n".join((host, *differences))
 
 
 def test_revert_keeps_the_data(

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.real.hosts.conftest import CreateCluster
 from tests.support.real_hosts.books import VERSION
 from tests.support.real_hosts.fake_cluster import TARGET, replace_release
+from tests.support.real_hosts.minimal_hosts import CreateCluster
 from tests.support.real_hosts.operators import operating
 from tests.support.real_hosts.upgrades import start_times, versions_of
 

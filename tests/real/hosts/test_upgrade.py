@@ -9,9 +9,9 @@ import pytest
 
 from shardlift.engine.roles import role_of
 from shardlift.model import EngineKind
-from tests.real.hosts.conftest import CreateCluster
 from tests.support.real_hosts import shop
 from tests.support.real_hosts.books import HOSTS, Books
+from tests.support.real_hosts.minimal_hosts import CreateCluster
 from tests.support.real_hosts.packages import OPENSEARCH_PLUGIN
 from tests.support.real_hosts.upgrades import add_plugin, adopt, log_in, plugins_of, upgraded
 

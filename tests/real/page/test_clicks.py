@@ -8,13 +8,8 @@ from pathlib import Path
 from playwright.sync_api import Browser, BrowserContext, Page, expect
 
 from tests.support.browser.gallery import Gallery, closed_window, node, until
-from tests.support.browser.site import Site, approve_without_snapshot, fact, press
+from tests.support.browser.site import Site, approve_without_snapshot, fact, press, see
 from tests.support.clusters.rest_cluster import Member, RestCluster, serving
-
-
-def see(page: Page, words: str) -> None:
-    """Wait until the large sentence has these words."""
-    expect(page.locator("h1")).to_contain_text(words)
 
 
 def follow(page: Page, name: str) -> None:

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 from playwright.sync_api import BrowserContext, Page, expect
 
-from tests.real.page.test_clicks import see
 from tests.support.browser.gallery import closed_window, node
-from tests.support.browser.site import Site, fact, press
+from tests.support.browser.site import Site, fact, press, see
 from tests.support.clusters.rest_cluster import Member, RestCluster, serving
 
 

@@ -138,3 +138,8 @@ def context(browser: Browser) -> Iterator[BrowserContext]:
         made.on("weberror", lambda error: errors.append(str(error.error)))
         yield made
     assert errors == []
+
+
+def see(page: Page, words: str) -> None:
+    """Wait until the large sentence has these words."""
+    expect(page.locator("h1")).to_contain_text(words)

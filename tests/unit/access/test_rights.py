@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-import json
 import re
-from collections import defaultdict
 from collections.abc import AsyncIterator
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from pathlib import Path
 from uuid import uuid4
 
-import httpx
 import pytest
 import pytest_asyncio
 from fastapi.routing import iter_route_contexts
@@ -18,72 +15,23 @@ from fastapi.routing import iter_route_contexts
 from shardlift.access.sessions import Person, Role
 from shardlift.emulator.fault_requests import FaultRequest, Faults
 from shardlift.emulator.faults import create_app_with_faults
-from shardlift.model import Access, Cluster, FaultKind, SshLogin, Wait, WaitKind
+from shardlift.model import FaultKind, Wait, WaitKind
 from shardlift.model.comparison import Comparison, Outcome
 from shardlift.model.job import Job, JobKind, JobStatus
-from shardlift.model.requests import Credentials, UpgradeRequest
-from shardlift.server.auth.signing import sign
-from shardlift.server.web.live import SIGNED_OUT
+from shardlift.model.requests import UpgradeRequest
 from shardlift.store.copying import rows_now
-from shardlift.store.encryption import Encryption
-from shardlift.store.hooks import seal_access
 from shardlift.store.jobs import JobJournal, JobStore
 from shardlift.system.clock import SystemClock
 from tests.support.api.api_client import ApiClient, assert_error, open_api
 from tests.support.api.api_world import NEW, OLD, World, add_cluster, make_world
-from tests.support.api.page_client import BASE, Browser, entered, page_link, with_token
-from tests.support.api.rights import CALLS, Call
-from tests.support.clusters.samples import make_cluster
-from tests.unit.project.test_docs import rows
+from tests.support.api.callers import LEVELS, STATED, add_cluster_over_ssh, caller_of, is_refusal
+from tests.support.api.page_client import page_link, with_token
+from tests.support.api.rights import CALLS
+from tests.support.manual_tables import rows
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 
-LEVELS = ["anybody", "guest", "viewer", "project", "administrator", "owner"]
-STATED = {right: row[0] for row in rows("docs/security.md", "|".join(LEVELS)) for right in row[2].split("; ")}
 OLD_ES, NEW_ES = "elasticsearch:7.17.28", "elasticsearch:9.2.8"
-
-
-@dataclass
-class Caller:
-    """Somebody with a browser, and perhaps with a token and a key."""
-
-    browser: Browser
-    token: str = ""
-    key: Credentials | None = None
-    csrf: str = ""
-
-    async def send(self, call: Call, names: dict[str, str]) -> httpx.Response:
-        path = call.path.replace(":path}", "}").format_map(defaultdict(lambda: "none", names))
-        if call.door == "page":
-            form = {"csrf": self.csrf, **call.body} if call.method == "POST" else None
-            return await self.browser.request(call.method, path, data=form, params={"image": NEW})
-        body = b"" if call.method == "GET" else json.dumps(call.body).encode()
-        headers = {"X-Auth-Token": self.token} if self.token else {}
-        if call.door == "css" and self.key:
-            headers = sign(call.method, BASE + path, ak=self.key.ak, sk=self.key.sk, now=SystemClock().now(), body=body)
-        return await self.browser.request(call.method, path, headers={**headers, "accept": "*/*"}, content=body)
-
-
-async def caller_of(world: World, level: str) -> Caller:
-    api, keys = world.api, world.service.keys
-    if level == "anybody":
-        return Caller(Browser(api))
-    key = await keys.create(world.mine.project_id, administrator=level == "administrator", viewer=level == "viewer")
-    if level == "stranger":
-        key = await world.service.create_project("stranger")
-    token = api.app.state.owner_token if level == "owner" else key.token
-    browser = await entered(api, await page_link(api, token, shared=level == "guest"))
-    own = Caller(browser, "" if level == "guest" else token, None if level in {"guest", "owner"} else key)
-    return replace(own, csrf=await browser.csrf())
-
-
-def is_refusal(answer: httpx.Response) -> bool:
-    if answer.headers.get("content-type") == "application/json":
-        return answer.json().get("error_code") in {"CSS.0010", "APIGW.0301"}
-    forbidden = answer.status_code == 403 and re.search(
-        "have read-only access|[Oo]nly (an admin|the owner)", answer.text
-    )
-    return bool(forbidden) or answer.content == SIGNED_OUT or "/sign-in?" in answer.headers.get("location", "")
 
 
 @pytest_asyncio.fixture(loop_scope="session")
@@ -109,16 +57,6 @@ async def names_in(world: World) -> dict[str, str]:
     names |= {"task_id": task, "action_id": task, "operation_id": job.headers["location"].rpartition("/")[2]}
     names |= {"comparison": compared.id}
     return names | {"inst_type": "all", "upgrade_type": "same", "kind": "restart", "action": "resume", "number": "1"}
-
-
-async def add_cluster_over_ssh(world: World) -> Cluster:
-    cluster = replace(make_cluster(world.mine.project_id, world.target, "far"), driver="ssh")
-    nodes = tuple(replace(node, rest_url=f"http://{node.address}:9200") for node in cluster.nodes)
-    cluster = replace(cluster, nodes=nodes)  # as after an adoption: their addresses are not ours to give out
-    access = Access((), ssh=SshLogin(None, None, {node.name: "opensearch" for node in cluster.nodes}))
-    sealed = seal_access(Encryption(world.service.settings.master_key_path), cluster, access)
-    await world.service.store.add_cluster(cluster := replace(cluster, access=sealed))
-    return cluster
 
 
 async def stored(world: World) -> object:

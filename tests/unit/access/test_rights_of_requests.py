@@ -28,8 +28,8 @@ from shardlift.service.service import Service
 from shardlift.system.clock import SystemClock
 from tests.support.api.api_client import ApiClient, open_api
 from tests.support.api.api_world import NEW, World, make_world
+from tests.support.api.callers import LEVELS, STATED, add_cluster_over_ssh, caller_of, is_refusal
 from tests.support.api.rights import Call
-from tests.unit.access.test_rights import LEVELS, STATED, add_cluster_over_ssh, caller_of, is_refusal
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 

@@ -10,7 +10,7 @@ import pytest
 from shardlift.cli.help.pages import examples, words
 from shardlift.cli.main import COMMANDS
 from tests.support.terminal import too_wide
-from tests.unit.project.test_tools import load_tool
+from tests.support.tool_loader import load_tool
 
 
 @pytest.fixture(scope="module")

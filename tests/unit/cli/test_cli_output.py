@@ -22,14 +22,9 @@ from shardlift.server.backends import open_home_service
 from shardlift.text.logs import configure_logs
 from shardlift.text.readable import duration
 from tests.support.clusters.samples import FINDING
+from tests.support.hostile_text import ATTACK, harmless
 
-ATTACK = "a\x1b[2J\x1b]0;owned\x07\x9b31m\r\nerror: forged\u202egnp\u2066 \u2028 [red]b[/] [/] \x7f\udc80"
 SHOWN = r"a\x1b[2J\x1b]0;owned\x07\x9b31m\r\nerror: forged\u202egnp\u2066 \u2028 [red]b[/] [/] \x7f\udc80"
-
-
-def harmless(text: str) -> bool:
-    """Whether a terminal only draws it."""
-    return all(character.isprintable() or character == "\n" for character in text)
 
 
 def test_a_refused_request_cannot_act_on_the_terminal_of_the_operator(fast_home, monkeypatch, capsys) -> None:

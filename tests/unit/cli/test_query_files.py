@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from datetime import UTC, datetime
 
 import pytest
 from hypothesis import given, seed, settings
@@ -14,8 +13,8 @@ from shardlift.comparing.own import repeatable, shape_key
 from shardlift.comparing.reading.entries import HARMLESS, Skip
 from shardlift.comparing.reading.query_file import QueryFile
 from tests.support.call_counts import counted
+from tests.support.comparisons import NOW
 
-NOW = datetime(2026, 1, 5, 2, 0, tzinfo=UTC)
 BODY = {"query": {"match": {"title": 'a "b" #1 // c'}}}
 TEXT = json.dumps(BODY)
 FORMS = {

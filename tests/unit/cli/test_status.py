@@ -23,7 +23,7 @@ from shardlift.summary.status import facts, node_lines
 from shardlift.watching.monitor import Reading
 from tests.support.clusters.observations import member
 from tests.support.clusters.samples import IMAGE, START, document, make_task
-from tests.unit.server.test_page_views import CLUSTER, GREEN, ONE, STEPS, THREE, TWO, standing, summary, with_row
+from tests.support.clusters.summaries import CLUSTER, GREEN, ONE, STEPS, THREE, TWO, standing, summary, with_row
 
 SIM = ("--image", "opensearch:2.19.4", "--driver", "sim", "--data", "1MiB", "--speed", "5000")
 TO = ("--to", "opensearch:3.4.0")

@@ -33,8 +33,8 @@ from shardlift.text.logs import configure_logs, only_warnings
 from shardlift.watching.monitor import Reading
 from tests.support.clusters.observations import member
 from tests.support.clusters.samples import IMAGE, START, a_task, document, make_cluster, make_image, make_task
+from tests.support.hostile_text import ATTACK, harmless
 from tests.support.terminal import logged, screens
-from tests.unit.cli.test_cli_output import ATTACK, harmless
 
 STEPS = len(SubStep)
 APPROVAL = Wait(WaitKind.APPROVAL, "approval", {"task_id": "t1"}).as_progress()

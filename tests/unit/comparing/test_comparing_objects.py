@@ -8,7 +8,7 @@ from shardlift.comparing.pipelines import choose_input
 from shardlift.comparing.routing import Router
 from shardlift.model.cluster_objects import ClusterObjects, IndexLinks, ObjectKind
 from shardlift.model.comparison import Described, Origin, Query
-from tests.unit.comparing.test_comparing_queries import NOW
+from tests.support.comparisons import NOW
 
 
 def test_legacy_templates_still_merge_and_fit_a_single_node() -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from datetime import UTC, datetime
 
 import pytest
 
@@ -13,9 +12,9 @@ from shardlift.comparing.own import repeatable
 from shardlift.model import BackupSeen, ClusterSettings
 from shardlift.model.comparison import Described, Origin, Query, Room
 from tests.support.clusters.observations import copy, index, seen
+from tests.support.comparisons import NOW
 
 GIB = 1 << 30
-NOW = datetime(2026, 1, 5, 2, 0, tzinfo=UTC)
 
 
 def own(body: dict, origin: Origin = Origin.FILE, **params: str) -> Query:

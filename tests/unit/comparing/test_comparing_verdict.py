@@ -13,7 +13,7 @@ from shardlift.comparing.judge import Case, comparable, judged
 from shardlift.comparing.shapes import shape
 from shardlift.model.comparison import Change, Comparison, Origin, Outcome, Query, Reply, Source, Tally
 from shardlift.summary.of_comparison import comparison_summary
-from tests.unit.comparing.test_comparing_answers import (
+from tests.support.comparisons import (
     ABC,
     DOCUMENT,
     MATCH,

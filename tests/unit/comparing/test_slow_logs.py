@@ -17,8 +17,8 @@ from shardlift.comparing.reading.entries import FILE_BYTES_MAX, HARMLESS, Skip
 from shardlift.comparing.reading.query_file import QueryFile
 from shardlift.comparing.reading.sampling import LogSampler
 from shardlift.errors import UsageError
+from tests.support.comparisons import NOW
 from tests.support.real_hosts.slow_logs import INDEX, QUOTED
-from tests.unit.cli.test_query_files import NOW
 
 LOGS = {one.stem: one.read_text("utf-8") for one in sorted((Path(__file__).parents[2] / "data/slow_logs").iterdir())}
 ENTRIES = [line for text in LOGS.values() for line in text.splitlines()]

@@ -131,7 +131,7 @@ def test_a_command_warns_before_it_asks_a_server(
 
 
 def test_no_variable_of_our_own_programs_counts_as_misspelled(capsys: pytest.CaptureFixture[str]) -> None:
-    folders = ("src", "trials", "benchmarks", "tools", "deploy", "tests/flows", "tests/long")
+    folders = ("src", "trials", "benchmarks", "tools", "deploy", "tests/flows", "tests/long", "tests/support")
     files = [file for folder in folders for file in (ROOT / folder).rglob("*") if file.suffix in {".py", ".sh", ".env"}]
     names = {name for file in files for name in re.findall(r"SHARDLIFT_[A-Z]\w*[A-Z]\b", file.read_text("utf-8"))}
     assert "SHARDLIFT_ACTION" in names

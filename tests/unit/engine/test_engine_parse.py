@@ -13,11 +13,10 @@ from pathlib import Path
 import pytest
 
 from shardlift.engine import calls, explain, parse, snapshots
-from shardlift.engine.calls import Call
 from shardlift.engine.transport import error_reason
 from shardlift.model import CopyState, EngineKind, Health, ShardCopy, Version
 from shardlift.planning.safety import last_copies
-from tests.support.clusters.rest_cluster import filtered
+from tests.support.clusters.recorded_responses import asked
 
 DATA = Path(__file__).parents[2] / "data" / "engine"
 CLUSTERS = sorted(path.name for path in DATA.iterdir())
@@ -68,10 +67,6 @@ def test_members_with_load(cluster: str) -> None:
         assert (node.processors, node.search_queue, node.write_queue) == (2, 0, 0)
     assert parse.elected(read(cluster, "members")) in {"n1", "n2"}
     assert parse.versions(read(cluster, "nodes")) == {kind_and_version(cluster)[1]}
-
-
-def asked(call: Call, body: dict) -> object:
-    return filtered(body, [path.split(".") for path in call.params["filter_path"].split(",")])
 
 
 @pytest.mark.parametrize("cluster", CLUSTERS)

@@ -16,7 +16,7 @@ from shardlift.engine.transport import Transport
 from shardlift.model import Observation, SnapshotState
 from shardlift.planning.snapshots import last_snapshots
 from tests.support.clusters.engine_servers import HANG, Asked, FakeNode, Reply, listening
-from tests.unit.engine.test_engine_rest import recorded
+from tests.support.clusters.recorded_responses import recorded
 
 _DAY_MS = 86_400_000
 _LATER_MS = 2_000_000_000_000  # than the creation of the recorded indices

@@ -11,7 +11,7 @@ from shardlift.model import Severity, Strategy
 from shardlift.planning.plan.batches import make_batches
 from shardlift.planning.rules.lists import check_batches
 from shardlift.planning.rules.rule_input import RuleInput
-from tests.unit.planning.test_rules_properties import rule_inputs
+from tests.support.planning.generated_inputs import rule_inputs
 
 
 @settings(max_examples=60)

@@ -13,7 +13,7 @@ from shardlift.planning.advice.by_hand import upgrade_commands
 from shardlift.planning.advice.by_hand_back import rejection_instruction
 from shardlift.releases.data_entries import DATA_ENTRIES
 from tests.support import needs
-from tests.unit.planning.test_rejection_advice import CANARY, NEW, OLD
+from tests.support.planning.canary_node import CANARY, NEW, OLD
 
 STUBS = {
     "sudo": 'exec "$@"',

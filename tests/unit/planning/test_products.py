@@ -8,20 +8,18 @@ from dataclasses import replace
 import pytest
 
 from shardlift.engine import calls, parse
-from shardlift.model import EngineKind, NodeSeen, Policy, StepStatus, SubStep, TaskStatus, Version
+from shardlift.model import EngineKind, Policy, StepStatus, SubStep, TaskStatus, Version
 from shardlift.planning.advice.by_hand import instruction, new_source, restart_instruction, upgrade_commands
-from shardlift.summary.of_cluster import trouble_summary
 from shardlift.text.log_cause import refused_option
 from shardlift.watching.monitor import Reading
 from tests.support.clusters.observations import NEW, member
+from tests.support.clusters.recorded_responses import asked
 from tests.support.clusters.samples import START
-from tests.unit.engine.test_engine_parse import asked
-from tests.unit.server.test_page_views import GREEN, ONE, THREE, TWO, standing, summary, with_row
+from tests.support.clusters.summaries import GREEN, ONE, THREE, TWO, standing, summary, with_row
+from tests.support.planning.installations import OTHER, USUAL, commands, nodes
 
 WAZUH = {"installed_as": "rpm", "home": "/usr/share/wazuh-indexer"}
 DATA_NODE = {"installed_as": "tar", "home": "/usr/share/graylog-datanode/dist/opensearch-2.19.4-linux-x64"}
-OTHER = {"installed_as": "deb", "home": "/opt/acme/search"}
-USUAL = {"installed_as": "deb", "home": "/usr/share/opensearch"}
 VENDORS = re.compile(r"systemctl \w+ opensearch|apt-get|dnf|package repository|/etc/opensearch|--unit opensearch")
 REBOOT = Policy(reboot=True)
 
@@ -62,17 +60,6 @@ def test_elasticsearch_without_x_pack_has_a_package_of_its_own_until_7_10() -> N
     assert line.endswith("systemctl restart elasticsearch'")
     assert upgrade_commands(node, later) is None
     assert "replace the package elasticsearch-oss" in instruction(node, later)
-
-
-def nodes(place: dict[str, str], *names: str) -> tuple[NodeSeen, ...]:
-    return tuple(member(name, **place) for name in names)
-
-
-def commands(reading: Reading, **more: object) -> list[str]:
-    """Return what the page of an adopted cluster in trouble offers to copy."""
-    one = standing()
-    one = replace(one, cluster=replace(one.cluster, driver="adopted"), seen=reading, **more)
-    return [step.command for step in trouble_summary(one, may_act=True).steps if step.command]
 
 
 @pytest.mark.parametrize(

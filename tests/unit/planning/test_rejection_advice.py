@@ -11,10 +11,7 @@ from shardlift.planning.advice.by_hand import instruction, replacement_instructi
 from shardlift.planning.advice.by_hand_back import rejection_instruction
 from shardlift.planning.rejection import Surroundings, cannot_bootstrap, obstacle
 from tests.support.clusters.observations import CLUSTER, member, seen
-from tests.support.clusters.samples import make_image
-
-OLD, NEW = make_image("2.19.4"), make_image("3.4.0")
-CANARY = replace(member("data-1", installed_as="deb"), version=NEW.version)
+from tests.support.planning.canary_node import CANARY, NEW, OLD
 
 
 @pytest.mark.parametrize(

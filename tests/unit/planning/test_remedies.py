@@ -30,8 +30,8 @@ from tests.support.clusters.observations import (
     to_elasticsearch_9,
     with_roles,
 )
+from tests.support.planning.rule_cases import BLOCKS, BLOCKS_ORDER, WARNS
 from tests.support.remedies.reading import Ask, Way, commands, ways
-from tests.unit.planning.test_rules import BLOCKS, BLOCKS_ORDER, WARNS
 
 TASKS: dict[str, tuple[str, dict[str, object]]] = {
     "restart": ("restart", {"kind": TaskKind.REBOOTING, "strategy": Strategy.IN_PLACE}),

@@ -13,7 +13,7 @@ from tests.support.remedies import sources
 from tests.support.remedies.cases import CASES
 from tests.support.remedies.ledger import LEDGER, Tried
 from tests.support.remedies.reading import ways
-from tests.unit.project.test_tools import load_tool
+from tests.support.tool_loader import load_tool
 
 TESTS = Path(__file__).parents[2]
 

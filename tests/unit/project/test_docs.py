@@ -19,22 +19,14 @@ from shardlift.planning.estimates import new_indices
 from shardlift.planning.gates import gates_unknown
 from shardlift.service.tasks.moves import ZONE_KNOWN
 from shardlift.work.checking.check import CLUSTER_FREE
-from tests.unit.project.test_tools import load_tool
+from tests.support.manual_tables import ROOT, rows
+from tests.support.tool_loader import load_tool
 
-ROOT = Path(__file__).parents[3]
 DOCUMENTS = sorted((*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md")))
 
 
 def sections(text: str) -> set[str]:
     return {anchor(title) for _, _, title in headings(text)}
-
-
-def rows(document: str, first: str) -> list[list[str]]:
-    """Cells of the table rows whose first cell matches."""
-    lines = (ROOT / document).read_text("utf-8").splitlines()
-    # A bar behind a backslash is one in a cell.
-    cells = [[cell.strip() for cell in re.split(r"(?<!\\)\|", line)[1:-1]] for line in lines if line.startswith("|")]
-    return [row for row in cells if re.fullmatch(first, row[0])]
 
 
 @pytest.fixture(scope="module")

@@ -17,7 +17,7 @@ import pytest
 from shardlift.cli.connection.session import Home, Session
 from shardlift.cli.main import run
 from shardlift.config.settings import OLD_NAMES, Settings
-from tests.unit.project.test_tools import load_tool
+from tests.support.tool_loader import load_tool
 
 FILES = sorted((Path(__file__).parents[2] / "data" / "offers").glob("*.json"))
 Offer = Mapping[str, Any]

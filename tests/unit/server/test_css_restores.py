@@ -7,8 +7,8 @@ import pytest
 from shardlift.access.sessions import Role
 from tests.support.api.api_client import assert_error
 from tests.support.api.api_world import NEW, World, add_cluster, make_world
-from tests.unit.server.test_css_snapshots import LIST, TAKE, taken
-from tests.unit.server.test_web import csrf_of, signed_in
+from tests.support.api.css_snapshots import LIST, TAKE, taken
+from tests.support.api.web_sessions import csrf_of, signed_in
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 

@@ -10,23 +10,11 @@ from shardlift.emulator.fault_requests import FaultRequest, Faults
 from shardlift.model import FaultKind
 from tests.support.api.api_client import assert_error
 from tests.support.api.api_world import World, make_world
+from tests.support.api.css_snapshots import LIST, POLICY, TAKE, taken
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 
-TAKE, LIST, POLICY = "/index_snapshot", "/index_snapshots", "/index_snapshot/policy"
 NIGHTLY = {"enable": "true", "prefix": "nightly", "period": "02:00 GMT+08:00", "keepday": 3}
-
-
-async def taken(world: World, name: str) -> dict[str, Any]:
-    """Take a snapshot of everything, and wait for its end."""
-    answer = await world.call("POST", world.path(TAKE), body={"name": name, "description": "by hand"})
-    assert answer.status_code == 201, answer.text
-    assert answer.json()["backup"]["name"] == name
-    while True:
-        newest = (await world.call("GET", world.path(LIST))).json()["backups"][0]
-        assert newest["id"] == answer.json()["backup"]["id"]
-        if newest["status"] != "BUILDING":
-            return newest
 
 
 async def test_a_snapshot_is_taken_listed_and_deleted(world: World) -> None:

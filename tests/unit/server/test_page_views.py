@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import html
 import re
 from dataclasses import replace
 from datetime import timedelta
@@ -16,8 +15,6 @@ from shardlift.model import (
     ClusterStatus,
     Finding,
     Gates,
-    Health,
-    HealthSeen,
     Leaving,
     Policy,
     Severity,
@@ -33,7 +30,7 @@ from shardlift.server.web.live import patch
 from shardlift.server.web.render import shown
 from shardlift.server.web.views.choices import choices
 from shardlift.server.web.views.cluster import compared, node_rows, with_cause
-from shardlift.server.web.views.markup import drawn, rich
+from shardlift.server.web.views.markup import rich
 from shardlift.server.web.views.nodes import own_numbers, picture
 from shardlift.server.web.views.overview import overview
 from shardlift.server.web.views.plots import Axis
@@ -51,33 +48,8 @@ from shardlift.text.remedy import Remedy
 from shardlift.watching.canary import Comparison, since_start
 from shardlift.watching.monitor import Reading
 from tests.support.clusters.observations import member
-from tests.support.clusters.samples import IMAGE, START, make_cluster, make_image, make_task
-
-CLUSTER = make_cluster("p1", make_image("2.19.4"), "books")
-ONE, TWO, THREE = (node.name for node in CLUSTER.nodes)
-GREEN = HealthSeen(Health.GREEN, 3, 10, 0, 0, 0, 0, timed_out=False)
-STEPS = len(SubStep)
-
-
-def standing(done: int | None = None, *, there=(ONE, TWO, THREE), **changes) -> Standing:
-    """Return the cluster after so many sub-steps of a minute each, or without a task."""
-    now = START + timedelta(minutes=done or 0)
-    task = None if done is None else make_task(CLUSTER, IMAGE, done=done, **changes)
-    return Standing(CLUSTER, Reading(now, GREEN, tuple(map(member, there))), now, task, IMAGE)
-
-
-def with_row(one: Standing, at: int, **changes) -> Standing:
-    steps = list(one.task.steps)
-    steps[at] = replace(steps[at], **changes)
-    return replace(one, task=replace(one.task, steps=tuple(steps)))
-
-
-def plain(markup: object) -> str:
-    return html.unescape(re.sub(r"<[^>]+>", "", str(drawn(markup)))).replace("\xa0", " ")
-
-
-def summary(one: Standing, *records: AuditRecord):
-    return task_summary(one, records, may_act=True)
+from tests.support.clusters.samples import IMAGE, START
+from tests.support.clusters.summaries import CLUSTER, GREEN, ONE, STEPS, THREE, TWO, plain, standing, summary, with_row
 
 
 def test_the_end_is_one_time_and_not_a_range() -> None:

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack
 from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path
@@ -21,32 +20,11 @@ from shardlift.server.web import routes
 from shardlift.store.sessions import SessionRow, SessionStore
 from tests.support.api.api_client import HandClock, open_api
 from tests.support.api.api_world import World, add_cluster
+from tests.support.api.web_sessions import BASE, csrf_of, signed_in, visitor
 from tests.support.clusters.observations import NEW
 from tests.support.clusters.samples import make_cluster
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
-
-BASE = "http://localhost"
-HTML = {"accept": "text/html"}
-
-
-def visitor(world: World, *, base: str = BASE) -> httpx.AsyncClient:
-    return httpx.AsyncClient(transport=httpx.ASGITransport(world.api.app), base_url=base, headers=HTML)
-
-
-@asynccontextmanager
-async def signed_in(world: World, role: Role, project_id: str | None) -> AsyncIterator[httpx.AsyncClient]:
-    async with visitor(world) as client:
-        link = await world.service.sessions.link(Person("ann", role, project_id))
-        answer = await client.get(f"/enter/{link}")
-        assert (answer.status_code, answer.headers["location"]) == (303, "/")
-        yield client
-
-
-def csrf_of(page: httpx.Response) -> str:
-    found = re.search(r'name="csrf" value="(\w+)"', page.text)
-    assert found is not None
-    return found[1]
 
 
 async def test_a_link_works_once_and_its_cookie_is_only_for_this_server(world: World) -> None:

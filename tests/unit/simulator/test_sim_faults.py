@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 from shardlift.model import Fault, FaultKind
 from shardlift.simulator import faults
-from tests.unit.simulator.test_sim_world import names, world_of
+from tests.support.clusters.bare_worlds import names, world_of
 
 VIRTUAL_TIME = True
 

@@ -11,13 +11,12 @@ import pytest
 from shardlift.errors import EngineError
 from shardlift.model import CopyState, EngineKind, Health, Move, Version
 from shardlift.simulator import movement
-from shardlift.simulator.build import build_world
 from shardlift.simulator.engine import SimEngine
 from shardlift.simulator.interceptors import NoInterceptor
 from shardlift.simulator.membership import clear_exclusions, exclude_from_voting
 from shardlift.simulator.parts import MIB, IndexSpec, SimNode
 from shardlift.simulator.world import World
-from tests.support.clusters.worlds import make_cluster
+from tests.support.clusters.bare_worlds import names, world_of
 from trials.invariants import Invariants
 from trials.time import VirtualClock
 
@@ -25,14 +24,6 @@ VIRTUAL_TIME = True
 EXCLUDE = "cluster.routing.allocation.exclude._name"
 REBALANCE = "cluster.routing.rebalance.enable"
 NEW = Version(3, 4, 0)
-
-
-def world_of(*specs: IndexSpec, nodes: int = 3, zones: tuple[str, ...] = ("a",)) -> World:
-    return build_world(make_cluster("p", nodes, zones), VirtualClock(), indices=specs)
-
-
-def names(world: World) -> list[str]:
-    return list(world.nodes)
 
 
 async def stable(world: World, timeout_s: float = 3600) -> bool:

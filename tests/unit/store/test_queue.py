@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import json
 import sqlite3
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, closing
-from dataclasses import replace
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -16,24 +14,13 @@ from shardlift.config.settings import Settings
 from shardlift.model import TaskStatus, WaitKind
 from shardlift.server.backends import open_home_service
 from shardlift.server.metrics import metrics_text
-from shardlift.service.service import Service
 from shardlift.store.journal import Journal
 from shardlift.store.leases import Leases
 from shardlift.store.tables import cluster, setting_change, task
-from shardlift.system.clock import SystemClock
-from tests.support.api.api_client import open_api
-from tests.support.api.api_world import World, add_cluster, make_world
+from tests.support.api.api_world import make_world
+from tests.support.clusters.many_clusters import many
 from tests.support.clusters.worlds import open_lab
 from tests.support.databases.old_schema import age
-
-
-@asynccontextmanager
-async def many(home: Path, count: int, **settings: int) -> AsyncIterator[tuple[Service, list[World]]]:
-    """Yield a service, and so many clusters of one project."""
-    async with open_api(home, clock=SystemClock(), cluster_lease_s=100_000, **settings) as api:
-        first = await make_world(api)
-        others = [await add_cluster(api, first.mine, f"films-{at}", "az-a") for at in range(1, count)]
-        yield api.service, [first, *(replace(first, cluster=cluster) for cluster in others)]
 
 
 @pytest.mark.databases

@@ -17,7 +17,7 @@ from shardlift.summary.brief import brief
 from shardlift.summary.data import Action, ActionKind, State
 from shardlift.summary.wording import named, text, when
 from tests.support.clusters.samples import START
-from tests.unit.server.test_page_views import ONE, STEPS, TWO, plain, standing, summary, with_row
+from tests.support.clusters.summaries import ONE, STEPS, TWO, plain, standing, summary, with_row
 
 
 def test_the_terminal_calls_a_red_cluster_red_and_lists_it_first(books) -> None:

@@ -1,0 +1,62 @@
+"""`shardlift serve` as a child process."""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+
+@contextmanager
+def started(
+    home: Path, *, files: int | str = "$(ulimit -n)", stderr: int = subprocess.PIPE, **settings: object
+) -> Iterator[subprocess.Popen[str]]:
+    """Run a server on a free port until the end of the block. `files`: its limit of open files."""
+    given = {f"SHARDLIFT_{name.upper()}": str(value) for name, value in settings.items()}
+    process = subprocess.Popen(
+        [
+            "sh",
+            "-c",
+            f'ulimit -n {files} && exec "$@"',
+            "sh",
+            sys.executable,
+            "-m",
+            "shardlift",
+            "serve",
+            "--port",
+            "0",
+        ],
+        env={**os.environ, "SHARDLIFT_HOME": str(home), **given},
+        stderr=stderr,
+        stdout=subprocess.PIPE,
+        text=True,
+    )
+    try:
+        yield process
+    finally:
+        process.kill()
+        process.communicate(timeout=10)
+
+
+@contextmanager
+def serving(home: Path, **options: Any) -> Iterator[tuple[subprocess.Popen[str], dict[str, str]]]:
+    """Run a server, and wait until it serves. Yield its `serve.json` too."""
+    with started(home, **options) as process:
+        read_to(process, "serving")
+        yield process, json.loads((home / "serve.json").read_text())
+
+
+def read_to(process: subprocess.Popen[str], word: str) -> list[str]:
+    """Read the log up to the line with this word, and return it."""
+    assert process.stderr is not None
+    lines = []
+    for line in process.stderr:
+        lines.append(line)
+        if word in line:
+            return lines
+    raise AssertionError(f"the server ended without {word!r}: {lines}")

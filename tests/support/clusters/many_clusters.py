@@ -1,0 +1,22 @@
+"""One service with many simulated clusters."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import replace
+from pathlib import Path
+
+from shardlift.service.service import Service
+from shardlift.system.clock import SystemClock
+from tests.support.api.api_client import open_api
+from tests.support.api.api_world import World, add_cluster, make_world
+
+
+@asynccontextmanager
+async def many(home: Path, count: int, **settings: int) -> AsyncIterator[tuple[Service, list[World]]]:
+    """Yield a service, and so many clusters of one project."""
+    async with open_api(home, clock=SystemClock(), cluster_lease_s=100_000, **settings) as api:
+        first = await make_world(api)
+        others = [await add_cluster(api, first.mine, f"films-{at}", "az-a") for at in range(1, count)]
+        yield api.service, [first, *(replace(first, cluster=cluster) for cluster in others)]

@@ -1,0 +1,21 @@
+"""A simulated engine that reports a chosen upgrade readiness."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any
+
+import pytest
+
+from shardlift.model import Observation, Readiness
+from shardlift.simulator.engine import SimEngine
+from tests.support.clusters.worlds import Lab
+
+
+def report_readiness(lab: Lab, monkeypatch: pytest.MonkeyPatch, ready: Readiness) -> None:
+    class SecuredEngine(SimEngine):
+        async def observe(self, **options: Any) -> Observation:
+            seen = await super().observe(**options)
+            return replace(seen, readiness=seen.readiness and ready)
+
+    monkeypatch.setattr(lab.service.backend, "engine", lambda _cluster: SecuredEngine(lab.world))

@@ -1,0 +1,10 @@
+"""Text with terminal control sequences, and a check that output has none."""
+
+from __future__ import annotations
+
+ATTACK = "a\x1b[2J\x1b]0;owned\x07\x9b31m\r\nerror: forged\u202egnp\u2066 \u2028 [red]b[/] [/] \x7f\udc80"
+
+
+def harmless(text: str) -> bool:
+    """Whether a terminal only draws it."""
+    return all(character.isprintable() or character == "\n" for character in text)

@@ -1,0 +1,1 @@
+"""Inputs for tests of rules, plans and advice."""

@@ -1,0 +1,11 @@
+"""A sample canary node, with its old and new images."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from tests.support.clusters.observations import member
+from tests.support.clusters.samples import make_image
+
+OLD, NEW = make_image("2.19.4"), make_image("3.4.0")
+CANARY = replace(member("data-1", installed_as="deb"), version=NEW.version)

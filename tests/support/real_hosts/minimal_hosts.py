@@ -1,0 +1,10 @@
+"""Definitions for clusters on hosts that lack Python and the RPM tools."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from tests.support.real_hosts.books import Books
+
+CreateCluster = Callable[..., Books]
+MINIMAL_HOST = "sudo rm /usr/bin/python3* /usr/bin/dnf* /usr/bin/rpm* /usr/bin/cpio"  # the agent must not need them

@@ -1,0 +1,39 @@
+"""The expected state of the hosts after any kind of recovery."""
+
+from __future__ import annotations
+
+import asyncio
+
+from tests.support.real_hosts.books import VERSION, Books
+from tests.support.real_hosts.file_system import Files, list_differences, record_files
+from tests.support.real_hosts.untidy import CONFIG, DATA, RENEW, RENEWED
+from tests.support.real_hosts.upgrades import REPLACED, nothing_left, versions_of
+
+# The allowed differences, besides logs and package manager state. Each test checks the node's data separately.
+_ALLOWED = (f"{DATA}/nodes/0/*", f"{REPLACED}*")
+_NEW_OPTION = "-Dneeds.version=3"
+
+
+def record_hosts(books: Books) -> dict[str, Files]:
+    return {host: record_files(books.rack, host) for host in books.hosts}
+
+
+def use_new_version(books: Books, host: str) -> None:
+    """Renew the certificate and word lists, which must stay, and add a JVM option, which must be set aside."""
+    books.rack.run(host, f"sudo {RENEW} && echo {_NEW_OPTION} | sudo tee -a {CONFIG}/jvm.options")
+
+
+def assert_recovered(books: Books, before: dict[str, Files], recovered: str, *allowed: str) -> None:
+    """The old version is serving, and all hosts are as before, except for the renewed files on the recovered one."""
+    assert versions_of(books) == [VERSION] * len(books.hosts)
+    assert books.call("GET", "/_cluster/health").json()["status"] == "green"
+    assert not any(books.call("GET", "/_cluster/settings").json().values())
+    asyncio.run(nothing_left(books.rack, books.hosts, recovered=True))
+    for host, after in record_hosts(books).items():
+        old = before[host]
+        if host == recovered:
+            renewed = {path.replace(RENEWED, CONFIG): facts for path, facts in old.items() if path.startswith(RENEWED)}
+            differences = list_differences(old | renewed, after, (*_ALLOWED, *allowed))
+        else:
+            differences = list_differences(old, after, _ALLOWED)
+        assert not differences, "\n".join((host, *differences))

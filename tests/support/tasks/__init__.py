@@ -1,0 +1,1 @@
+"""Tasks on simulated clusters, and their expected results."""

@@ -1,0 +1,20 @@
+"""The expected state of a simulated cluster after its nodes have moved."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from shardlift.model import Task
+from tests.support.clusters.worlds import OLD, Lab
+
+
+async def assert_moved(lab: Lab, task: Task, persistent: Mapping[str, str] | None = None) -> Task:
+    """Assert that the task succeeded, and that the database knows where the nodes are now."""
+    done = await lab.assert_success(task.id, persistent)
+    lab.assert_no_work_twice()
+    after = await lab.service.cluster(lab.cluster.id)
+    same = [(node.id, node.name, node.address) for node in lab.cluster.nodes]
+    assert [(node.id, node.name, node.address) for node in after.nodes] == same
+    assert {node.name: node.zone for node in after.nodes} == {node.name: node.zone for node in lab.world.nodes.values()}
+    assert after.image_id == OLD.id
+    return done

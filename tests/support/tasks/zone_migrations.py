@@ -1,0 +1,22 @@
+"""Zone migration requests, and the expected placement of shard copies."""
+
+from __future__ import annotations
+
+from shardlift.model.requests import MigrateRequest
+from tests.support.clusters.worlds import Lab
+
+A, B, C, D = "zone-a", "zone-b", "zone-c", "zone-d"
+BEFORE, DURING, AFTER = f"{A},{B},{C}", f"{A},{B}", f"{A},{B},{D}"
+SPREAD = f"{A},{B},{C}"
+
+
+def migrate(lab: Lab, source: str = C, target: str = D) -> MigrateRequest:
+    return MigrateRequest(lab.cluster.id, source, target)
+
+
+def assert_apart(lab: Lab) -> None:
+    assert lab.world.lost() == {}
+    assert not lab.world.routing.unassigned()
+    for group in {copy.group for copy in lab.world.copies}:
+        zones = [lab.world.nodes[copy.node or ""].zone for copy in lab.world.group(group)]
+        assert len({*zones}) == len(zones), group

@@ -1,0 +1,48 @@
+"""Code that tests share is in `tests/support`."""
+
+from __future__ import annotations
+
+import ast
+import re
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).parents[3]
+TESTS = ROOT / "tests"
+TEST_MODULE = re.compile(r"\b(test_\w+|conftest)\b")
+
+
+def find_test_imports(source: str) -> Iterator[str]:
+    """Yield each statement that imports a test module or a `conftest.py`."""
+    for node in ast.walk(ast.parse(source)):
+        if isinstance(node, ast.Import | ast.ImportFrom):
+            statement = ast.unparse(node)
+            if TEST_MODULE.search(statement):
+                yield statement
+
+
+def test_no_module_imports_a_test_module() -> None:
+    files = [file for name in ("benchmarks", "tests", "tools", "trials") for file in (ROOT / name).rglob("*.py")]
+    assert Path(__file__) in files
+    found = [f"{file}: {statement}" for file in files for statement in find_test_imports(file.read_text("utf-8"))]
+    assert found == [], "move the shared code to tests/support"
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "import tests.unit.test_a",
+        "from tests.unit import test_a",
+        "from .test_a import b",
+        "from tests.conftest import b",
+    ],
+)
+def test_each_form_of_import_is_detected(statement: str) -> None:
+    assert list(find_test_imports(f"def helper(): {statement}")) == [statement]
+
+
+def test_all_helper_modules_are_in_the_support_package() -> None:
+    helpers = [file for file in TESTS.rglob("*.py") if file.stem != "__init__" and not TEST_MODULE.fullmatch(file.stem)]
+    assert [file for file in helpers if not file.is_relative_to(TESTS / "support")] == []
