@@ -1,6 +1,7 @@
 """Record what real nodes answer to Shardlift's requests, into tests/data/answers. `make test` replays it.
 
-Run it as root after a request in `engine/` or a scene in `tests/support/answers/` has changed. Each release takes some minutes:
+Run it as root after a request in `engine/` or a scene in `tests/support/answers/` has changed.
+Each release takes some minutes:
 
     PYTHONPATH=. .venv/bin/python tools/record_answers.py [opensearch:2.19.4 ...] [SCENE ...]
 """

@@ -1,4 +1,4 @@
-"""Each Docker command and file write of an upgrade, a rollback and a rejection fails in turn (`real_hosts/sweep.py`)."""
+"""Each Docker command and file write of an upgrade, a rollback and a rejection fails in turn (`sweep.py`)."""
 
 from __future__ import annotations
 

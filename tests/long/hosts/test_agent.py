@@ -1,6 +1,6 @@
 """The host agent on a real host: what it reports, what survives a lost host, and one sentence for each failure.
 
-The installed engine is a small program (`tests/support/real_hosts/fake_engine.py`). The packages that the agent installs are real,
+The installed engine is a small program (`real_hosts/fake_engine.py`). The packages that the agent installs are real,
 and so are the engines that it rehearses.
 """
 

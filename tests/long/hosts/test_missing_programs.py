@@ -1,4 +1,4 @@
-"""A host without the programs of a task is found before a node stops. The engine is `tests/support/real_hosts/fake_engine.py`."""
+"""A host without the programs of a task is found before a node stops. The engine is `real_hosts/fake_engine.py`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""An upgrade and its rollback work on other systems than Debian 12. The engine is `tests/support/real_hosts/fake_engine.py`."""
+"""An upgrade and its rollback work on other systems than Debian 12. The engine is `real_hosts/fake_engine.py`."""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
 """Secured clusters that no part of Shardlift has created: certificates, passwords and nodes by a plain script.
 
 It needs root, because each node runs as the user `nobody`: engines refuse to run as root. As a program, it does one
-action on one node, as an operator's playbook wants it: `python -m tests.support.engine.secured start NODE-FOLDER ENGINE`.
+action on one node, as an operator's playbook wants it:
+`python -m tests.support.engine.secured start NODE-FOLDER ENGINE`.
 """
 
 from __future__ import annotations

@@ -2,7 +2,8 @@
 
 No part of Shardlift creates it: apt installs the packages, and a plain script writes the configuration.
 
-python -m tests.support.real_hosts.books    (re)create the cluster on the hosts that `python -m tests.support.real_hosts.rack up 3` has booted
+python -m tests.support.real_hosts.books
+    (re)create the cluster on the hosts that `python -m tests.support.real_hosts.rack up 3` has booted
 
 The first run installs the cluster and saves the hosts' disks. Later runs only boot hosts with copies of these disks.
 """

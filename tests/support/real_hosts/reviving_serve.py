@@ -1,6 +1,6 @@
 """A server that starts again whenever it was killed: `python -m tests.support.real_hosts.reviving_serve HOME POINTS`.
 
-POINTS says where it kills itself (`tests/support/engine/crashing_serve.py`). The import of its modules takes most of the time
+POINTS says where it kills itself (`../engine/crashing_serve.py`). The import of its modules takes most of the time
 of a start. So this process imports them once, and each server is a fork of it.
 """
 

@@ -1,4 +1,4 @@
-"""Each call and each parser of `engine/` meets answers that real nodes gave. The assertions are in tests/support/answers.
+"""Each call and each parser of `engine/` meets answers that real nodes gave. The assertions are in support/answers.
 
 What cannot run in the test archives is listed here, with the class of the engine's source that writes the answer.
 test_answers_of_classes.py has such answers.

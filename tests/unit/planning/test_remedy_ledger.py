@@ -20,7 +20,8 @@ TESTS = Path(__file__).parents[2]
 
 def test_the_ledger_has_each_request_and_command_that_the_source_prints() -> None:
     assert {name: entry.count for name, entry in LEDGER.items()} == sources.changes(), (
-        "carry out the new remedy in a test, such as a case of tests/support/remedies/cases.py, and list it in ledger.py"
+        "carry out the new remedy in a test, such as a case of tests/support/remedies/cases.py, "
+        "and list it in ledger.py"
     )
 
 
