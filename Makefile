@@ -1,4 +1,5 @@
-# Shardlift's commands. `make help` lists them; each works from a fresh checkout, as root and as an ordinary user.
+# Shardlift's commands. Each works from a fresh checkout, as root and as an ordinary user.
+# `make help` lists the main targets, which have a ## comment.
 
 VENV := .venv
 BIN := $(VENV)/bin
@@ -17,11 +18,19 @@ LOWEST := .cache/lowest
 UV := $(BIN)/python tools/uv.py pip install --quiet --python $(LOWEST)/bin/python
 CORES := $(shell nproc 2>/dev/null || echo 2)
 
-.DEFAULT_GOAL := help
-.PHONY: help setup demo test test-unit test-flows test-docs test-real test-page docs pictures test-ssh test-docker test-safety test-long test-trials test-alerts test-engines test-moves test-hops test-adopted test-workers test-hosts test-compose test-clients test-lowest try-new-systems check serve sim bench-moves bench-api bench-check bench-check-url bench-hosts bench-downtime bench-compose bench-compare bench-many-hosts bench-large bench-pages bench-emulator bench-workers wheel bundle release-notes lock clean
+SUITES := lowest trials alerts engines moves hops adopted workers hosts compose clients
+BENCHMARKS := api check check-url compare compose downtime emulator hosts large many-hosts moves pages workers
+# $(call choose,VARIABLE,CHOICES) returns the variable's value, or stops make unless it is exactly one of the choices.
+choose = $(or $(and $(filter 1,$(words $($(1)))),$(filter $(2),$($(1)))),$(error $(1) must be one of: $(2) (got "$($(1))")))
 
-help: ## list the targets
-	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1|\2/p' Makefile | while IFS='|' read -r name text; do printf '%-22s %s\n' "$$name" "$$text"; done
+.DEFAULT_GOAL := help
+.PHONY: help setup demo check serve sim docs pictures wheel bundle release-notes lock clean try-new-systems
+.PHONY: test test-unit test-flows test-docs test-real test-page test-ssh test-docker test-safety
+.PHONY: test-long $(SUITES:%=test-%) bench $(BENCHMARKS:%=bench-%)
+
+help:
+	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1|\2/p' Makefile | while IFS='|' read -r name text; do printf '%-17s %s\n' "$$name" "$$text"; done
+	@echo "docs/tests.md lists the other test targets."
 
 setup: $(STAMP) ## build .venv with everything pinned, and .venv/bin/shardlift
 
@@ -49,25 +58,30 @@ test: $(STAMP) ## the tests that every change must pass: at most ten minutes on 
 test-unit: $(STAMP) ## the quick tests: rules, plans, formats, the database; no processes
 	@$(PYTEST) tests/unit -n auto $(ARGS)
 
-test-flows: $(STAMP) ## whole simulated tasks, commands and servers
+# whole simulated tasks, commands and servers
+test-flows: $(STAMP)
 	@$(PYTEST) tests/flows -n auto $(ARGS)
 
-test-docs: $(STAMP) ## run the commands of the manual, page by page
+# run the commands of the manual, page by page
+test-docs: $(STAMP)
 	@$(PYTEST) tests/manual -n $$(($(CORES) + 1)) --dist worksteal $(COSTS) $(ARGS)
 
-test-real: $(STAMP) ## tests with real programs: a node rollback, PostgreSQL, attacks, the wheel, and test-page
+# tests with real programs: a node rollback, PostgreSQL, attacks, the wheel, and test-page
+test-real: $(STAMP)
 	@$(PROGRAMS) git openssl postgresql chromium
 	@echo "== test-real: the first run downloads the engines"
 	@$(PYTEST) tests/real --ignore tests/real/hosts --ignore tests/real/compose --postgresql -n $$(($(CORES) + 1)) --dist worksteal $(COSTS) $(ARGS)
 
-test-page: $(STAMP) ## the web UI in Chromium: every state, and accessibility
+# the web UI in Chromium: every state, and accessibility
+test-page: $(STAMP)
 	@$(PROGRAMS) chromium
 	@$(PYTEST) tests/real/page -n $$(($(CORES) + 1)) --dist worksteal $(ARGS)
 
 docs: $(STAMP) ## generate the manual's lists of commands, settings, rules, API calls and errors
 	@$(BIN)/python tools/reference.py
 
-pictures: $(STAMP) ## regenerate docs/images: the upgrade diagram, the terminal, and the web UI during a real upgrade
+# regenerate docs/images: the upgrade diagram, the terminal, and the web UI during a real upgrade
+pictures: $(STAMP)
 	@$(PROGRAMS) chromium
 	@PYTHONPATH=. $(BIN)/python tools/upgrade_drawing.py
 	@PYTHONPATH=. $(BIN)/python tools/terminal_picture.py
@@ -75,71 +89,90 @@ pictures: $(STAMP) ## regenerate docs/images: the upgrade diagram, the terminal,
 
 # Each of two workers has its own hosts. The upgrade under a client runs alone, because a slow response fails it.
 UNDER_CLIENT := tests/real/hosts/test_upgrade.py
-test-ssh: $(STAMP) ## real hosts over SSH: comparison, rehearsal, upgrade under crashes, and each kind of recovery; needs root
+# real hosts over SSH: comparison, rehearsal, upgrade under crashes, and each kind of recovery; needs root
+test-ssh: $(STAMP)
 	@echo "== test-ssh: the first run creates three hosts and their packages, which takes minutes"
 	@$(PYTEST) tests/real/hosts --ignore $(UNDER_CLIENT) -n 2 --dist worksteal --timeout 3600 --durations 20 $(ARGS) $(OR_NO_TESTS)
 	@$(PYTEST) $(UNDER_CLIENT) -n 0 --timeout 3600 $(ARGS) $(OR_NO_TESTS)
 
-test-docker: $(STAMP) ## real nodes in Compose projects are upgraded and rolled back, on a private Docker engine; needs root
+# real nodes in Compose projects are upgraded and rolled back, on a private Docker engine; needs root
+test-docker: $(STAMP)
 	@echo "== test-docker: the first run downloads Docker and builds four images"
 	@$(PYTEST) tests/real/compose -n 2 --dist loadfile --timeout 3600 $(ARGS)
 
-test-safety: $(STAMP) ## the simulator detects each injected bug, and workers take over from failed ones
+# the simulator detects each injected bug, and workers take over from failed ones
+test-safety: $(STAMP)
 	@$(PROGRAMS) postgresql
 	@$(PYTEST) tests/long/workers/test_small_fleet.py tests/long/trials/test_sim_trials.py -n auto --dist worksteal $(COSTS) $(ARGS)
 
-test-long: ## all tests that CI omits; takes many hours
-	@$(MAKE) --keep-going test-lowest test-trials test-alerts test-engines test-moves test-hops test-adopted test-workers test-hosts test-compose test-clients
+test-long: ## one of the long suites that CI omits (SUITE=hosts), or all of them, which takes many hours
+ifneq ($(origin SUITE),undefined)
+	@$(MAKE) --no-print-directory test-$(call choose,SUITE,$(SUITES))
+else
+	@$(MAKE) --keep-going $(SUITES:%=test-%)
 	@$(MAKE) sim SEEDS=2300
 	@$(MAKE) sim SEEDS=500 ARGS="--first 1000000"
 	@$(MAKE) sim SEEDS=500 ARGS="--first 3000000"
+endif
 
-test-trials: $(STAMP) ## injected bugs, API fuzzing, and crashes with local nodes
+# injected bugs, API fuzzing, and crashes with local nodes
+test-trials: $(STAMP)
 	@$(PYTEST) tests/long/trials -n auto $(ARGS)
 
-test-alerts: $(STAMP) ## each alert fires in its own state of a simulated upgrade, and only then
+# each alert fires in its own state of a simulated upgrade, and only then
+test-alerts: $(STAMP)
 	@$(PYTEST) tests/long/alerts -n auto $(ARGS)
 
-test-engines: $(STAMP) ## real nodes under faults: snapshots, remedies, pauses, rebuilt indices
+# real nodes under faults: snapshots, remedies, pauses, rebuilt indices
+test-engines: $(STAMP)
 	@$(PROGRAMS) git slapd
 	@$(PYTEST) tests/long/engines -n 0 $(ARGS)
 
-test-moves: $(STAMP) ## zones, replacement, masters, batches and HAProxy on up to six real nodes (ARGS="-k haproxy")
+# zones, replacement, masters, batches and HAProxy on up to six real nodes (ARGS="-k haproxy")
+test-moves: $(STAMP)
 	@$(PROGRAMS) haproxy
 	@$(PYTEST) tests/long/moves -n 0 $(ARGS)
 
-test-hops: $(STAMP) ## each hop between engines and releases on real nodes, and Elasticsearch 6.8 to OpenSearch 3.4 on one cluster
+# each hop between engines and releases on real nodes, and Elasticsearch 6.8 to OpenSearch 3.4 on one cluster
+test-hops: $(STAMP)
 	@$(PYTEST) tests/long/hops -n 0 $(ARGS)
 
-test-adopted: $(STAMP) ## existing secured clusters, upgraded by hand and by an Ansible playbook, under a probing client
+# existing secured clusters, upgraded by hand and by an Ansible playbook, under a probing client
+test-adopted: $(STAMP)
 	@$(PYTEST) tests/long/adopted -n 0 $(ARGS)
 
-test-workers: $(STAMP) ## three workers on PostgreSQL upgrade 200 simulated and 3 real clusters under faults
+# three workers on PostgreSQL upgrade 200 simulated and 3 real clusters under faults
+test-workers: $(STAMP)
 	@$(PROGRAMS) postgresql
 	@$(PYTEST) tests/long/workers -n 0 -s $(ARGS)
 
-test-hosts: bundle ## real hosts under faults, with systemd, SSH, apt, dnf and archives; needs root
+# real hosts under faults, with systemd, SSH, apt, dnf and archives; needs root
+test-hosts: bundle
 	@$(PROGRAMS) chromium
 	@$(PYTEST) tests/long/hosts -n 0 --timeout 3600 $(ARGS)
 
 # Distributions ship Compose 2, which treats profiles and dependencies differently.
 ON_COMPOSE_2 := tests/real/compose/test_resolved_edits.py $(addprefix tests/long/compose/,test_other_services.py test_version_variable.py)
-test-compose: $(STAMP) ## Compose projects with both engines, under faults, and each refusal; needs root
+# Compose projects with both engines, under faults, and each refusal; needs root
+test-compose: $(STAMP)
 	@$(PYTEST) tests/long/compose -n 0 --timeout 7200 $(ARGS) $(OR_NO_TESTS)
 	@COMPOSE_TEST_VERSION=2.29.7 $(PYTEST) $(ON_COMPOSE_2) -n 0 $(ARGS) $(OR_NO_TESTS)
 
-test-clients: $(STAMP) ## the SDKs of Python, Go and Node and otcextensions on real hosts; needs root (except with ARGS="-k simulated")
+# the SDKs of Python, Go and Node and otcextensions on real hosts; needs root (except with ARGS="-k simulated")
+test-clients: $(STAMP)
 	@$(PROGRAMS) go node
 	@$(PYTEST) tests/long/clients -n 0 -s --timeout 7200 $(ARGS)
 
-test-lowest: $(STAMP) ## the unit tests with the lowest dependency versions that pyproject.toml allows
+# the unit tests with the lowest dependency versions that pyproject.toml allows
+test-lowest: $(STAMP)
 	@rm -rf $(LOWEST)
 	@$(BIN)/python -m venv --without-pip $(LOWEST)
 	@$(UV) --resolution lowest-direct --all-extras -r pyproject.toml
 	@$(UV) --group test
 	@PYTHONPATH=src $(LOWEST)/bin/python -m pytest tests/unit -n auto $(ARGS)
 
-try-new-systems: ## make demo and make test on new Debian 12 and 13 systems, as an ordinary user and as root; needs root
+# make demo and make test on new Debian 12 and 13 systems, as an ordinary user and as root; needs root
+try-new-systems:
 	@tools/try_new_systems $(ARGS)
 
 check: $(STAMP) ## format, lint, ShellCheck, types, import layers, tracked files
@@ -163,56 +196,72 @@ serve: $(STAMP) ## the API and the runner, in the foreground
 sim: $(STAMP) ## simulated upgrades under faults (SEEDS=2000, or SEED=17 to repeat one with its transcript; ARGS="--first 1000000" for paths, 2000000 for rollbacks, 3000000 for reverts)
 	@$(BIN)/python -m trials $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),200)) $(ARGS)
 
-bench-moves: $(STAMP) ## bytes and time of each strategy and of plain scripts, simulated and real (ARGS="--simulated 10 --real 3")
+bench: ## run one benchmark (NAME=moves); docs/benchmarks.md describes them
+	@$(MAKE) --no-print-directory bench-$(call choose,NAME,$(BENCHMARKS))
+
+# bytes and time of each strategy and of plain scripts, simulated and real (ARGS="--simulated 10 --real 3")
+bench-moves: $(STAMP)
 	@echo "== bench-moves: each strategy and plain scripts, on simulated and on real nodes"
 	@$(BIN)/python -m benchmarks.moves $(ARGS)
 
-bench-api: $(STAMP) ## UpgradeDetail polls per second, from 10 to 10,000 tasks, compared with moto
+# UpgradeDetail polls per second, from 10 to 10,000 tasks, compared with moto
+bench-api: $(STAMP)
 	@echo "== bench-api: preparing state directories and servers; moto is installed in a separate venv"
 	@$(BIN)/python -m benchmarks.api $(ARGS)
 
-bench-check: $(STAMP) ## time and memory of check without REST, for clusters of 10 to 1,000 nodes
+# time and memory of check without REST, for clusters of 10 to 1,000 nodes
+bench-check: $(STAMP)
 	@echo "== bench-check: rules, plan and dry run, each size in a separate process"
 	@$(BIN)/python -m benchmarks.check $(ARGS)
 
-bench-check-url: $(STAMP) ## requests, bytes, time and memory of check URL on a cluster of 1,000 nodes (ARGS="--nodes 100")
+# requests, bytes, time and memory of check URL on a cluster of 1,000 nodes (ARGS="--nodes 100")
+bench-check-url: $(STAMP)
 	@echo "== bench-check-url: the command against a fake cluster"
 	@$(BIN)/python -m benchmarks.check_url $(ARGS)
 
-bench-hosts: $(STAMP) ## an Ansible playbook and Shardlift upgrade the same cluster on real hosts; needs root (ARGS="--rounds 1")
+# an Ansible playbook and Shardlift upgrade the same cluster on real hosts; needs root (ARGS="--rounds 1")
+bench-hosts: $(STAMP)
 	@echo "== bench-hosts: 18 upgrades of three hosts, under a client; each takes minutes"
 	@$(BIN)/python -m benchmarks.hosts $(ARGS)
 
-bench-downtime: $(STAMP) ## the downtime of one real node, with a plain script and with Shardlift; needs root (ARGS="--rounds 1")
+# the downtime of one real node, with a plain script and with Shardlift; needs root (ARGS="--rounds 1")
+bench-downtime: $(STAMP)
 	@echo "== bench-downtime: six upgrades of one host, under a client; each takes a minute"
 	@$(BIN)/python -m benchmarks.downtime $(ARGS)
 
-bench-compose: $(STAMP) ## the downtime of one real node, with `docker compose up -d` and with Shardlift; needs root (ARGS="--rounds 1")
+# the downtime of one real node, with `docker compose up -d` and with Shardlift; needs root (ARGS="--rounds 1")
+bench-compose: $(STAMP)
 	@echo "== bench-compose: six upgrades of one container, under a client; each takes a minute"
 	@$(BIN)/python -m benchmarks.compose $(ARGS)
 
-bench-compare: $(STAMP) ## time and memory of a comparison on a real host, also with ten times the data; needs root
+# time and memory of a comparison on a real host, also with ten times the data; needs root
+bench-compare: $(STAMP)
 	@echo "== bench-compare: two comparisons of ten indices; each takes minutes"
 	@$(BIN)/python -m benchmarks.compare $(ARGS)
 
-bench-many-hosts: $(STAMP) ## time and memory while 100 simulated hosts stage and rehearse an upgrade (ARGS="--hosts 500")
+# time and memory while 100 simulated hosts stage and rehearse an upgrade (ARGS="--hosts 500")
+bench-many-hosts: $(STAMP)
 	@echo "== bench-many-hosts: SSH servers on loopback addresses imitate the host agent"
 	@$(BIN)/python -m benchmarks.many_hosts $(ARGS)
 
-bench-large: $(STAMP) ## `cluster show` for 100 and 1,000 nodes, and a watched upgrade of 1,000 nodes (ARGS="--nodes 300")
+# `cluster show` for 100 and 1,000 nodes, and a watched upgrade of 1,000 nodes (ARGS="--nodes 300")
+bench-large: $(STAMP)
 	@echo "== bench-large: a fake cluster and a simulated one; this takes about five minutes"
 	@$(BIN)/python -m benchmarks.large $(ARGS)
 
-bench-pages: $(STAMP) ## server load from 200 browser tabs that show a 100-node upgrade (ARGS="--pages 50")
+# server load from 200 browser tabs that show a 100-node upgrade (ARGS="--pages 50")
+bench-pages: $(STAMP)
 	@echo "== bench-pages: a simulated cluster without, with, and again without open tabs; this takes five minutes"
 	@$(BIN)/python -m benchmarks.pages $(ARGS)
 
-bench-workers: $(STAMP) ## 2,000 upgrades by 1, 2 and 4 workers on PostgreSQL: time and cost (ARGS="--clusters 200 --workers 2")
+# 2,000 upgrades by 1, 2 and 4 workers on PostgreSQL: time and cost (ARGS="--clusters 200 --workers 2")
+bench-workers: $(STAMP)
 	@$(PROGRAMS) postgresql
 	@echo "== bench-workers: creates the clusters and submits the upgrades, which takes minutes, and then starts the workers"
 	@$(BIN)/python -m benchmarks.workers $(ARGS)
 
-bench-emulator: $(STAMP) ## 500 concurrent simulated upgrades, with faults, in one process (ARGS="--clusters 100")
+# 500 concurrent simulated upgrades, with faults, in one process (ARGS="--clusters 100")
+bench-emulator: $(STAMP)
 	@echo "== bench-emulator: creates the clusters, upgrades them together, and retries until all have succeeded"
 	@$(BIN)/python -m benchmarks.emulator $(ARGS)
 
@@ -225,10 +274,12 @@ wheel: $(STAMP) ## dist/shardlift-VERSION-py3-none-any.whl, for `uv tool install
 bundle: $(STAMP) ## dist/shardlift-VERSION-SYSTEM.tar for machines without a network, and its software bill of materials
 	@tools/bundle
 
-release-notes: ## print the changelog of the latest version
+# print the changelog of the latest version
+release-notes:
 	@awk '/^## / { count++ } count == 1' CHANGELOG.md
 
-lock: $(STAMP) ## recompile requirements/*.txt from pyproject.toml
+# recompile requirements/*.txt from pyproject.toml
+lock: $(STAMP)
 	@tools/lock
 
 clean: ## remove .venv and caches

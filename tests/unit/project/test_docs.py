@@ -72,6 +72,8 @@ def test_a_page_names_only_commands_options_and_targets_that_exist(path: Path, c
     groups = "|".join(COMMANDS)
     for code in code_of(path.read_text("utf-8")):
         assert set(re.findall(r"^make ([a-z-]+)\b(?!NAME)", code)) <= targets, code
+        if chosen := re.match(r"make (bench|test)(?: NAME|-long SUITE)=([a-z-]+)", code):
+            assert "-".join(chosen.groups()) in targets, code
         found = re.search(rf"(?:(?:^|sudo |bin/|&& )shardlift (?:--url \S+ )?|^(?=(?:{groups}) ))([a-z][^&|]*)", code)
         words = found[1].split() if found else []
         if len(words) > 1 or not set(words) <= COMMANDS.keys():  # prose may name a whole group
