@@ -1,1 +1,1 @@
-"""What each server and worker does without a request: its loops, and what it sends outside."""
+"""Background loops of servers and workers, including notifications, traces and audit log export."""

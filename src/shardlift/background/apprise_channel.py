@@ -1,4 +1,4 @@
-"""Messages to any service that Apprise knows, such as Telegram, Teams or PagerDuty."""
+"""Notifications to any service that Apprise supports, such as Telegram, Teams or PagerDuty."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from shardlift.config.reading import content_of, text_of
 from shardlift.errors import UsageError
 from shardlift.system.deadlines import active_timeout
 
-if TYPE_CHECKING:  # an extra, which most homes do not need
+if TYPE_CHECKING:  # optional dependency
     from apprise import Apprise
 
 _FIELD = "SHARDLIFT_NOTIFY_APPRISE"
@@ -24,19 +24,19 @@ _log = structlog.get_logger(__name__)
 
 
 def open_receivers(setting: str) -> tuple[Apprise, ...]:
-    """Return a receiver for each Apprise URL in the setting, or in the file that it names.
+    """Return a receiver for each Apprise URL in the setting, or in the file that the setting points to.
 
-    Raises UsageError. No error has a URL, because they contain secrets.
+    Raises UsageError. Error messages never include a URL, because the URLs contain secrets.
     """
     try:
-        from apprise import Apprise  # noqa: PLC0415 - as above
+        from apprise import Apprise  # noqa: PLC0415 - optional dependency
     except ImportError:
         raise UsageError(
             f"{_FIELD} is set, but Apprise is not installed",
             field=_FIELD,
             remedy="install Shardlift with the `apprise` extra; see `shardlift docs production`",
         ) from None
-    logging.getLogger("apprise").propagate = False  # it logs URLs
+    logging.getLogger("apprise").propagate = False  # Apprise logs the secret URLs
     receivers = []
     for number, url in enumerate(_urls(setting), 1):
         receiver = Apprise()
@@ -75,12 +75,12 @@ def _urls(setting: str) -> list[str]:
 
 
 async def send(receivers: tuple[Apprise, ...], content: Mapping[str, Any]) -> None:
-    """Send the message to all receivers at once. Raises ConnectionError if none of them accepts it.
+    """Send a notification to all receivers in parallel. Raises ConnectionError if none accepts it.
 
-    If one accepts it, the others do not get it again. Otherwise the first would get it again, too.
+    A partial failure is only logged, because a retry would send duplicates to the receivers that accepted it.
     """
     title, kind = f"Shardlift: {content['cluster']}: {content['event']}", _TYPES.get(content["event"], "warning")
-    # The thread ends by itself: Apprise gives each request a few seconds.
+    # The threads always finish, because Apprise times out each request after a few seconds.
     calls = [
         asyncio.to_thread(one.notify, content["text"], title=title, notify_type=kind, body_format="text")
         for one in receivers

@@ -1,6 +1,7 @@
-"""Sends each record of the audit log to a file, a syslog server and a URL, if the settings name them.
+"""Export of the audit log to a file, a syslog server or a URL, as configured.
 
-Requests never wait for this. The database has the records and how far each channel is, so a restart loses nothing.
+The export never blocks requests. The records and each channel's position are stored in the database, so nothing is lost
+on restart.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ _log = structlog.get_logger(__name__)
 
 
 class AuditExport:
-    """Sends the records of the log in their order. If a receiver does not accept them, it gets them again later."""
+    """Exports audit records in order, and retries those that a receiver does not accept."""
 
     def __init__(self, service: Service) -> None:
         self._clock = service.clock
@@ -51,12 +52,12 @@ class AuditExport:
         self.channels = tuple(name for name, place in places.items() if place)
 
     async def begin(self) -> None:
-        """Export all records from now on. Call this before the first request."""
+        """Register the channels so that all future records are exported. Call this before the first request."""
         for channel in self.channels:
             await self._store.begin(channel, self._clock.now())
 
     async def run(self) -> None:
-        """Work until someone cancels this. No channel waits for another one."""
+        """Export to each channel independently until canceled."""
         await asyncio.gather(*map(self._follow, self.channels))
 
     async def _follow(self, channel: str) -> None:
@@ -70,7 +71,7 @@ class AuditExport:
                 await self._clock.sleep(_LOOK_S)
 
     async def send(self, channel: str) -> bool:
-        """Send the next records, if it is this process's turn. Return whether they have arrived."""
+        """Claim and send the channel's next batch of records. Return whether a batch was delivered."""
         batch = await self._store.claim(channel, self._clock.now())
         if batch is None:
             return False
@@ -102,9 +103,9 @@ class AuditExport:
 
 
 def _append(path: Path, text: bytes) -> None:
-    """Append the lines to the file. Opens it each time, because log rotation may have moved it.
+    """Append lines to the export file, reopening it each time to allow for log rotation.
 
-    Raises OSError if other users could have put a link or a FIFO there.
+    Raises OSError if another user could have placed a link or a FIFO at the path.
     """
     flags = os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
     folder = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY | flags)
@@ -120,7 +121,7 @@ def _append(path: Path, text: bytes) -> None:
         os.close(folder)
     with os.fdopen(file, "ab") as sink:
         size = os.fstat(file).st_size
-        if size and os.pread(file, 1, size - 1) != b"\n":  # the disk was full, or the machine has crashed
+        if size and os.pread(file, 1, size - 1) != b"\n":  # partial line after a full disk or a crash
             sink.write(b"\n")
         sink.write(text)
         sink.flush()
@@ -128,7 +129,7 @@ def _append(path: Path, text: bytes) -> None:
 
 
 def _to_syslog(address: str, records: tuple[AuditRow, ...]) -> None:
-    """Send one message of RFC 5424 for each record. TCP uses the framing of RFC 6587, which counts bytes."""
+    """Send each record as an RFC 5424 syslog message. TCP uses octet-counting framing (RFC 6587)."""
     to, host = urlsplit(address), socket.gethostname()
     messages = [
         f"<{_PRIORITY}>1 {row.as_dict()['at']} {host} shardlift - audit - {line_of(row.as_dict())}".encode()
@@ -137,7 +138,7 @@ def _to_syslog(address: str, records: tuple[AuditRow, ...]) -> None:
     if to.scheme == "tcp":
         with socket.create_connection((to.hostname, to.port or _SYSLOG_PORT), _TIMEOUT_S) as stream:
             stream.sendall(b"".join(b"%d %s" % (len(one), one) for one in messages))
-            # A server that has read everything closes the connection. One that has ended resets it.
+            # The server closes the connection after reading everything. If it has exited, the connection is reset.
             stream.shutdown(socket.SHUT_WR)
             stream.settimeout(_CLOSING_S)
             with suppress(TimeoutError):

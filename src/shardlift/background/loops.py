@@ -1,4 +1,4 @@
-"""The one list of loops. A server runs all of them; the emulator, a command and a trial choose some."""
+"""Registry of background loops. A server runs all of them; the emulator, the CLI and trials run a subset."""
 
 from __future__ import annotations
 
@@ -28,9 +28,12 @@ _Work = Callable[[], Coroutine[Any, Any, None]]
 
 
 class Loops(Flag):
-    """RUNNER: tasks and jobs. SNAPSHOTS: automatic ones. SCAN: for work that no job knows.
+    """Flags that select which background loops to run.
 
-    RECORDS: messages, time series, the export of the audit log, and the end of history.
+    RUNNER: tasks and jobs.
+    SNAPSHOTS: automatic snapshots.
+    SCAN: the scan for work that no job tracks.
+    RECORDS: notifications, time series, audit log export and history pruning.
     """
 
     RUNNER = auto()
@@ -41,7 +44,7 @@ class Loops(Flag):
 
 
 async def loops_of(service: Service, runner: Runner, wanted: Loops) -> dict[str, _Work]:
-    """Return these loops by their names. Of those of a site, only one process at a time runs them."""
+    """Return the selected loops by name. Each site's loops run in only one process at a time."""
     loops: dict[str, _Work] = {"upgrades": runner.run} if Loops.RUNNER in wanted else {}
     of_site: list[Callable[[str | None], Coroutine[Any, Any, None]]] = []
     if Loops.SNAPSHOTS in wanted:
@@ -51,14 +54,14 @@ async def loops_of(service: Service, runner: Runner, wanted: Loops) -> dict[str,
         if service.store.database.shared:
             loops["earlier paths"] = partial(_take_over_routes, service)
     if Loops.RECORDS in wanted:
-        # Slow to import, and commands need none of them.
+        # These modules are slow to import, and CLI commands do not need them.
         from shardlift.background.audit_export import AuditExport  # noqa: PLC0415
         from shardlift.background.notices import Notices  # noqa: PLC0415
         from shardlift.watching.recorder import Recorder  # noqa: PLC0415
 
         exported = AuditExport(service)
         await exported.begin()
-        loops["audit export"] = exported.run  # each process has receivers of its own, such as a file
+        loops["audit export"] = exported.run  # every process has its own receivers, such as a file
         loops["messages"] = _only_here(service, "messages", Notices(service).run)
         loops["history"] = partial(_end_history, service)
         of_site.append(lambda site: Recorder(service.store, service.monitor, service.clock, site).run())
@@ -69,7 +72,7 @@ async def loops_of(service: Service, runner: Runner, wanted: Loops) -> dict[str,
 
 @asynccontextmanager
 async def running(service: Service, runner: Runner, wanted: Loops) -> AsyncIterator[None]:
-    """Run these loops while the body runs. Unfinished tasks and jobs continue at the next start."""
+    """Run the selected loops for the duration of the context. Unfinished tasks and jobs resume on restart."""
     loops = await loops_of(service, runner, wanted)
     tasks = [asyncio.create_task(_restart_on_error(service, name, work)) for name, work in loops.items()]
     try:
@@ -82,14 +85,17 @@ async def running(service: Service, runner: Runner, wanted: Loops) -> AsyncItera
 
 @asynccontextmanager
 async def working(service: Service, observer: Callable[[Event], None] = lambda _event: None) -> AsyncIterator[None]:
-    """Run all loops of a server or a worker while the body runs."""
+    """Run all background loops of a server or worker for the duration of the context."""
     import_slow_libraries()
     async with running(service, service.runner(observer=observer), Loops.ALL):
         yield
 
 
 def import_slow_libraries() -> None:
-    """Import what the work on a real cluster needs. Nobody renews leases during an import, so it must come first."""
+    """Preload the modules that are needed to operate on a real cluster.
+
+    An import blocks lease renewal, so this must happen before any work starts.
+    """
     for module in (
         "hosts.ssh.ssh_connection",
         "hosts.ssh.command_log",
@@ -99,7 +105,7 @@ def import_slow_libraries() -> None:
         "engine.rest",
     ):
         import_module(f"shardlift.{module}")
-    resources.files("shardlift")  # Python also imports at its first resource
+    resources.files("shardlift")  # the first resource lookup also triggers imports
 
 
 async def _take_over_routes(service: Service) -> None:
@@ -109,7 +115,7 @@ async def _take_over_routes(service: Service) -> None:
 
 
 async def _end_history(service: Service) -> None:
-    """Delete old tasks each hour, if the operator wants that."""
+    """Delete old tasks every hour, if a retention period is configured."""
     database, days = service.store.database, service.settings.task_days
     while days:
         if count := await forget_before(database, service.clock.now() - timedelta(days=days)):
@@ -119,7 +125,7 @@ async def _end_history(service: Service) -> None:
 
 
 def _only_here(service: Service, name: str, *works: _Work) -> _Work:
-    """Return work that does all of these together whenever no other process does."""
+    """Return a coroutine function that runs the given loops concurrently, in only one process at a time."""
 
     async def work() -> None:
         async with service.store.database.only_one(name), asyncio.TaskGroup() as group:
@@ -130,7 +136,7 @@ def _only_here(service: Service, name: str, *works: _Work) -> _Work:
 
 
 async def _restart_on_error(service: Service, name: str, work: _Work) -> None:
-    """Do the work to its end. Begins again after each error, because a process that does nothing helps nobody."""
+    """Run a background loop to completion, restarting it after any error."""
     ended = False
     while not ended:
         try:
@@ -139,6 +145,6 @@ async def _restart_on_error(service: Service, name: str, work: _Work) -> None:
         except* ShardliftError as errors:
             _log.warning("background work is waiting", work=name, error=str(errors.exceptions[0]))
             await service.clock.sleep(_AGAIN_S)
-        except* Exception:  # noqa: BLE001  (the log has the traceback)
+        except* Exception:  # noqa: BLE001  (the traceback is logged)
             _log.exception("background work failed, restarting", work=name)
             await service.clock.sleep(_AGAIN_S)

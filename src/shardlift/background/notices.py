@@ -1,4 +1,4 @@
-"""Messages to people outside: a task has started, waits for you, has stalled, has failed, or is done."""
+"""Notifications that a task has started, needs an operator, has stalled, has failed or has finished."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ from shardlift.text.printed import command
 
 _LOOK_S = 15.0
 _STALLED = timedelta(minutes=30)
-_NEWS = timedelta(hours=1)  # nobody wants messages about last year's tasks after switching them on
+_NEWS = timedelta(hours=1)  # skips old tasks when notifications are first enabled
 _PAUSE_S, _PAUSE_MAX_S = 10, 3600
 _TRY_FOR = timedelta(days=1)
 _KEPT = timedelta(days=90)
@@ -52,9 +52,9 @@ _log = structlog.get_logger(__name__)
 
 
 def events_of(task: Task, now: datetime, *, returned: bool = False) -> Iterator[tuple[str, str]]:
-    """Yield what people should know about the task: the kind, and a name that is unique for the task.
+    """Yield the task's notification events, each as a kind and a key that is unique within the task.
 
-    `returned`: it has failed, and Shardlift has begun its rollback by itself.
+    `returned`: the task failed, and Shardlift started its rollback automatically.
     """
     phase = phase_of(task)
     if task.status is TaskStatus.RUNNING:
@@ -71,13 +71,16 @@ def events_of(task: Task, now: datetime, *, returned: bool = False) -> Iterator[
 
 
 def _at_work(task: Task) -> bool:
-    """Whether something should move. After a long pause or a retry, the next sub-step has not begun yet."""
+    """Return whether the task is expected to be making progress.
+
+    This is false right after a long pause or a retry, when the next sub-step has not started yet.
+    """
     rows = [row for row in task.steps if row.begin is not None]
     return not rows or any(row.status is StepStatus.RUNNING for row in rows)
 
 
 def message(kind: str, task: Task, cluster: Cluster, summary: Summary) -> dict[str, Any]:
-    """Return the content of a message. Receivers can rely on all fields but `text`."""
+    """Return the notification payload. All fields except `text` are a stable interface."""
     said = (_OPENINGS.get(kind, "").format(cluster.name), f"{summary.sentence}.", summary.detail, *summary.commands)
     return {
         "event": kind,
@@ -92,7 +95,7 @@ def message(kind: str, task: Task, cluster: Cluster, summary: Summary) -> dict[s
 
 
 class Notices:
-    """Finds events and sends their messages. A message that does not arrive is sent again for a day."""
+    """Detects task events and sends notifications. Failed deliveries are retried for one day."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
@@ -108,7 +111,7 @@ class Notices:
         self.channels = tuple(name for name, place in places.items() if place)
 
     async def run(self) -> None:
-        """Work until someone cancels this. Does nothing without a channel."""
+        """Queue and send notifications until canceled. Returns immediately if no channel is configured."""
         if not self.channels:
             return
         while True:
@@ -120,7 +123,7 @@ class Notices:
             await self._service.clock.sleep(_LOOK_S)
 
     async def collect(self) -> None:
-        """Write a message for each new event."""
+        """Queue a notification for each new event."""
         now = self._service.clock.now()
         fresh = await self._service.recent_tasks(now - _NEWS)
         if not fresh:
@@ -141,15 +144,15 @@ class Notices:
             await self._store.forget(now - _KEPT)
 
     async def send(self) -> None:
-        """Send all messages that are due. The channels do not wait for each other."""
+        """Send all notifications that are due, to all channels in parallel."""
         await asyncio.gather(*map(self._send_to, self.channels))
 
     async def _send_to(self, channel: str) -> None:
-        """Send the messages of one channel, oldest first. After a failure, the others wait for the next round."""
+        """Send a channel's notifications, oldest first. A failure defers the rest to the next poll."""
         for row in await self._store.due(self._service.clock.now(), channel):
             try:
                 await self._deliver(row)
-            except Exception as error:  # noqa: BLE001  (whatever is wrong with one message, the next ones must go out)
+            except Exception as error:  # noqa: BLE001  (one bad notification must not block later ones)
                 reason = str(error)[:200] or type(error).__name__
                 _log.warning("notice_not_sent", channel=row.channel, event_name=row.event, error=reason)
                 await self._store.tried(row, self._again(row))
@@ -162,7 +165,7 @@ class Notices:
         elif row.channel == "apprise":
             await send(self._receivers, row.content)
         elif row.channel == "traces":
-            with suppress(NotFoundError):  # someone has deleted the cluster
+            with suppress(NotFoundError):  # the cluster was deleted
                 await asyncio.to_thread(send_trace, await self._service.task(row.task_id), row.content["cluster"])
         else:
             await asyncio.to_thread(_mail, self._settings, row.content)
@@ -174,27 +177,27 @@ class Notices:
 
 
 async def _post(settings: Settings, content: Mapping[str, Any], number: str) -> None:
-    """Send the message to the URL. Receivers can recognize a repetition by its id."""
-    # Slack reads these characters as links and as calls to everybody.
+    """Post a notification to the webhook URL. Receivers can detect duplicates by its ID."""
+    # Slack interprets these characters as links and channel-wide mentions.
     text = content["text"].replace("&", "&amp;").replace("<", "&lt;").replace(">", "&gt;")
     document = {"text": text} if settings.notify_format == "slack" else {**content, "id": number}
     await post_signed(settings, settings.notify_url, json.dumps(document).encode(), "application/json")
 
 
 async def post_signed(settings: Settings, url: str, body: bytes, kind: str) -> None:
-    """Send the body, with a signature if there is a secret. Raises httpx.HTTPError unless the receiver accepts it."""
+    """Post the body, signed if a secret is configured. Raises httpx.HTTPError unless the request succeeds."""
     headers = {"Content-Type": kind}
     if settings.notify_secret_file:
         secret = await asyncio.to_thread(_signing_secret, settings.notify_secret_file)
         headers["X-Shardlift-Signature"] = f"sha256={hmac.new(secret, body, hashlib.sha256).hexdigest()}"
     async with httpx.AsyncClient(timeout=_TIMEOUT_S, verify=client_context(settings)) as client:
         answer = await client.post(url, content=body, headers=headers)
-    if not answer.is_success:  # httpx's own error has the URL, which can be a secret, and callers log the error
+    if not answer.is_success:  # callers log the error, and httpx's own would include the possibly secret URL
         raise httpx.HTTPError(f"the receiver returned {answer.status_code} {answer.reason_phrase}")
 
 
 def _signing_secret(file: str) -> bytes:
-    """Return the secret. Text counts as UTF-8, however it was saved. Other bytes count as they are."""
+    """Read the signing secret. Text in any encoding is converted to UTF-8; binary content is not converted."""
     content = content_of(file, "SHARDLIFT_NOTIFY_SECRET_FILE")
     try:
         text = text_of(content)

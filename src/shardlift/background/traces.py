@@ -1,4 +1,4 @@
-"""OpenTelemetry traces: one for each run of a task, with a span for each of its sub-steps, made from the journal."""
+"""OpenTelemetry traces built from the journal: one trace per task run, with one span per sub-step."""
 
 from __future__ import annotations
 
@@ -12,19 +12,19 @@ _NANOSECONDS = 10**9
 
 
 def traces_wanted() -> bool:
-    """Return whether OpenTelemetry's own variable names a receiver, and the extra `otel` is installed."""
+    """Return whether an OTLP endpoint is configured and the `otel` extra is installed."""
     if not os.environ.get("OTEL_EXPORTER_OTLP_ENDPOINT"):
         return False
     try:
-        import opentelemetry.exporter.otlp.proto.http.trace_exporter  # noqa: F401, PLC0415 - an extra
+        import opentelemetry.exporter.otlp.proto.http.trace_exporter  # noqa: F401, PLC0415 - optional dependency
     except ImportError:
         return False
     return True
 
 
 def send_trace(task: Task, cluster: str) -> None:
-    """Send the trace of a task that has ended, by OTLP/HTTP. Blocks. Raises ConnectionError if nobody accepts it."""
-    from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter  # noqa: PLC0415 - an extra
+    """Send a finished task's trace over OTLP/HTTP. This call blocks, and raises ConnectionError on failure."""
+    from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter  # noqa: PLC0415 - optional
     from opentelemetry.sdk.resources import Resource  # noqa: PLC0415 - as above
     from opentelemetry.sdk.trace import ReadableSpan, TracerProvider  # noqa: PLC0415 - as above
     from opentelemetry.sdk.trace.export import SpanExportResult  # noqa: PLC0415 - as above

@@ -1,4 +1,4 @@
-"""The command line. `main` is its entry point; each command opens the service, asks it, and says what came of it."""
+"""The command-line interface, with `main` as its entry point. Each command calls the service and prints the result."""
 
 from shardlift.cli.main import main
 

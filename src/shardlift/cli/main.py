@@ -1,6 +1,6 @@
-"""The root command, and the one place that turns errors into messages and exit codes.
+"""The root command, and the conversion of errors to messages and exit codes.
 
-Exit codes: 0 done, 1 failed, 2 wrong usage, 3 refused, 4 not found, 5 busy, 6 timeout, 130 Ctrl-C, 143 SIGTERM.
+Exit codes: 0 success, 1 failed, 2 invalid usage, 3 refused, 4 not found, 5 busy, 6 timeout, 130 Ctrl-C, 143 SIGTERM.
 """
 
 from __future__ import annotations
@@ -32,9 +32,9 @@ from shardlift.cli.help.pages import print_help, print_root_help
 from shardlift.cli.help.suggestions import suggest_command
 from shardlift.errors import BusyError, ShardliftError, UsageError
 
-_OBJECTS_FIRST, _OBJECTS_LATER = 500_000, 50_000  # new objects until the garbage collector runs
+_OBJECTS_FIRST, _OBJECTS_LATER = 500_000, 50_000  # allocations between garbage collections
 
-# Where each command is in this folder, and its line in `shardlift --help`.
+# Maps each command to its location in the commands package and its summary in `shardlift --help`.
 COMMANDS = {
     "status": ("status.status", "Show cluster status."),
     "check": ("upgrades.check", "Check whether a cluster can be upgraded, and show the plan."),
@@ -90,7 +90,7 @@ class _Commands(TyperGroup):
 
 @cache
 def load(name: str) -> Any:
-    """Import a command of `COMMANDS`, and return it with its options and sub-commands."""
+    """Import a command listed in `COMMANDS`, and return it with its options and subcommands."""
     place, summary = COMMANDS[name]
     module, attribute = place.split(".")
     found = getattr(import_module(f"shardlift.cli.commands.{module}"), attribute)
@@ -103,7 +103,7 @@ def load(name: str) -> Any:
 
 
 def _with_help(name: str, command: Any) -> Any:
-    """Replace Typer's help, which shows Python's types, and has neither examples nor groups."""
+    """Replace Typer's help output, which shows Python types and has no examples or option groups."""
     command.format_help = lambda _context, _formatter: print_help(name, command)
     for param in command.params:
         if choices := param.type_descriptor.choices:
@@ -121,7 +121,7 @@ def _process_choice(process: Callable[..., object], choices: Sequence[str], cont
 
 
 def _spelled(word: str) -> str:
-    """Return a word in one spelling, as `model.values.spelled` does, which `--help` would have to import."""
+    """Normalize a token's case and underscores. Duplicates `model.values.spelled` to keep `--help` fast."""
     return word.lower().replace("_", "-")
 
 
@@ -135,7 +135,7 @@ for _name, (_, _summary) in COMMANDS.items():
 
 def _version(asked: bool) -> None:
     if asked:
-        from shardlift import __version__  # noqa: PLC0415 - a checkout asks git for it
+        from shardlift import __version__  # noqa: PLC0415 - runs git in a source checkout
 
         typer.echo(f"shardlift {__version__}")
         raise typer.Exit
@@ -165,7 +165,7 @@ def _root_command() -> Any:
 
 
 def run(arguments: Sequence[str], session: Session | None = None) -> int:
-    """Run one command and return its exit code. Never raise."""
+    """Run one command and return its exit code. Never raises."""
     session = session or Session()
     try:
         code = _run(arguments, session)
@@ -189,16 +189,16 @@ def _run(arguments: Sequence[str], session: Session) -> int:
         print_error(error, as_json=as_json)
         return error.exit_code
     except typer.TyperException as error:
-        if text := error.format_message().replace("\n\t", " "):  # without a text, Typer has shown the help
+        if text := error.format_message().replace("\n\t", " "):  # empty if Typer has shown the help
             print_error(UsageError(text, remedy=suggest_command(arguments)), as_json=as_json)
         return error.exit_code
     except (KeyboardInterrupt, typer.Abort):
         say("interrupted")
         return INTERRUPTED
     except BrokenPipeError:
-        sys.stdout = None  # nobody reads the output any more
+        sys.stdout = None  # the reader has closed the pipe
         return 0
-    except Exception as error:  # noqa: BLE001 - a person must never see a traceback
+    except Exception as error:  # noqa: BLE001 - users must never see a traceback
         from shardlift.config.home import refused_by_machine  # noqa: PLC0415 - slow to import, and rarely needed
 
         refused = refused_by_machine(error)
@@ -212,23 +212,23 @@ def _run(arguments: Sequence[str], session: Session) -> int:
 
 def main() -> None:
     """Entry point of `shardlift`."""
-    os.umask(0o077)  # what others may read gets its mode where it is made
+    os.umask(0o077)  # files that others may read get their mode explicitly
     if not sys.warnoptions:
-        warnings.simplefilter("ignore")  # those of libraries, which are for developers; `python -W default` shows them
-    # Imports make many objects and no garbage. So the first collection comes late, and a short command has none.
+        warnings.simplefilter("ignore")  # library warnings are for developers; `python -W default` shows them
+    # Imports allocate many objects but no garbage. Delay the first collection, so that short commands need none.
     gc.set_threshold(_OBJECTS_FIRST)
     gc.callbacks.append(lambda _phase, _info: gc.set_threshold(_OBJECTS_LATER))
     session = Session()
     handle_sigterm(session)
     code = run(sys.argv[1:], session)
-    gc.freeze()  # otherwise Python searches all objects for garbage, several times, while it ends
+    gc.freeze()  # avoids several full collections during interpreter shutdown
     sys.exit(TERMINATED if session.is_terminated else code)
 
 
 def _write_down(error: BaseException, session: Session) -> Path:
-    """Append the traceback to HOME/shardlift.log; where that cannot be, write it to a new temporary file.
+    """Append the traceback to shardlift.log in the state directory, or else write it to a temporary file.
 
-    Neither follows a link: the first refuses one, and nobody can guess the name of the second.
+    Neither follows a symlink: the log is opened with O_NOFOLLOW, and the temporary name is unpredictable.
     """
     from shardlift.config.home import PRIVATE_FILE, as_owner  # noqa: PLC0415 - as above
 

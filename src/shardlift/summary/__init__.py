@@ -1,5 +1,6 @@
-"""How a cluster, a task or a check stands, as plain data: state, sentence, facts and next steps.
+"""Summaries of clusters, tasks and checks as plain data: a state, a sentence, facts and next steps.
 
-The native API returns it. Page, terminal, metrics and messages only show it, so they cannot contradict each other.
-Begin with `summaries.py`. Nothing here depends on the wording of a message: waits and failures have keys for that.
+The native API returns them. The web UI, CLI, metrics and notifications only display them, so they cannot contradict
+each other. The entry points are in `summaries.py`. Nothing here depends on the wording of a message, because waits and
+failures are identified by keys.
 """

@@ -1,4 +1,4 @@
-"""The records of the audit log in plain words."""
+"""Human-readable descriptions of audit log records."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from shardlift.access.audit import ACCEPTED, FAILED, SIGN_IN
 from shardlift.access.sessions import with_key
 from shardlift.store.audit import AuditRow
 
-# What someone has requested, and the names of its records. One that is refused early has the name of its route.
+# Maps each description to its audit actions. A request that is refused early is recorded under its route name.
 _REQUESTS = {
     "start an upgrade": "upgrade begin_upgrade",
     "start an upgrade path": "route.begin begin_route",
@@ -83,12 +83,12 @@ _WHY = {code: words for words, codes in _CODES.items() for code in codes.split()
 
 
 def request_of(action: str) -> str:
-    """Return what a record's action asks for, so that it continues "asked to"."""
+    """Describe an audit action as a verb phrase that can follow "asked to"."""
     return _WORDS.get(action) or action.replace("_", " ").replace(".", " ")
 
 
 def outcome_of(row: AuditRow) -> str:
-    """Return `refused: not permitted`, or `failed`. Empty for an accepted request."""
+    """Describe a record's outcome, such as "refused: not permitted" or "failed". Empty if it was accepted."""
     if row.outcome == ACCEPTED:
         return ""
     return f"{row.outcome}: {_WHY[row.code]}" if row.code in _WHY and row.outcome != FAILED else row.outcome
@@ -99,5 +99,5 @@ def door_of(row: AuditRow) -> str:
 
 
 def key_named(words: str, keys: Mapping[str, str]) -> str:
-    """Return `deploy (key A8DBF45C)` for the id of a key in `keys`, and other words as they are."""
+    """Format a key ID from `keys` with its name, such as "deploy (key A8DBF45C)". Other values are unchanged."""
     return with_key(keys[words], words) if words in keys else words

@@ -1,4 +1,4 @@
-"""A cluster in one line of a list: the column "Now"."""
+"""The one-line cluster status for the "Now" column of cluster lists."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from shardlift.summary.wording import NOUNS, about, at_time, count, message, nam
 
 
 def brief(one: Standing, *, may_act: bool) -> tuple[str, str]:
-    """Return the line in two parts. The first says what needs a person, and is empty if nothing does."""
+    """Return a cluster's one-line status as a highlight and the rest. The highlight is empty if no action is needed."""
     if one.is_interrupted:
         noun, down = describe_unattended(one)
         return f"No process is running its {noun}", down and text("and {}", down)

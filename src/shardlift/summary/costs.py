@@ -1,4 +1,4 @@
-"""The facts of a verdict: time, downtime, data to move, and the end of life of the running release."""
+"""The facts in a check's verdict: duration, downtime, data to move, and the current release's end of life."""
 
 from __future__ import annotations
 
@@ -20,9 +20,10 @@ DOWNTIME, _DURATION = "Downtime", "Estimated duration"
 def costs(
     cluster: Cluster, reports: Sequence[CheckReport], node_s: float | None, range_s: tuple[float, float] | None = None
 ) -> tuple[Fact, ...]:
-    """Return what the plans of these hops need. Nothing if a rule forbids one of them.
+    """Estimate the duration, availability and data movement of the hops. Empty if a rule blocks one of them.
 
-    `node_s`: the time of a node in the cluster's last task. `range_s`: a guess that knows the cluster's recovery limit.
+    `node_s`: the seconds per node in the cluster's last task.
+    `range_s`: an estimated range that accounts for the cluster's recovery limit.
     """
     if restart := reports[0].with_downtime:
         return (_downtime(cluster, [restart], node_s),)
@@ -49,7 +50,7 @@ def costs(
 
 
 def _downtime(cluster: Cluster, reports: Sequence[CheckReport], node_s: float | None) -> Fact:
-    """Return for how long clients get no answer."""
+    """Estimate how long the cluster is unavailable to clients."""
     time, each = downtime_words(node_s), " in each hop" if len(reports) > 1 else ""
     why = "Clients get no response"
     if not cluster.driver or kind_of(cluster.driver).by_hand:
@@ -58,7 +59,10 @@ def _downtime(cluster: Cluster, reports: Sequence[CheckReport], node_s: float | 
 
 
 def _data(plans: Sequence[Plan], reports: Sequence[CheckReport], moved: int) -> Fact:
-    """Return how many bytes travel, and from where. A task also counts the engine's rebalancing, so this names it."""
+    """Describe how much data moves, and from which nodes.
+
+    Rebalancing is mentioned because the task's own total includes it.
+    """
     nodes = [node for plan in plans for node in plan.nodes]
     giving = [node for node in nodes if node.leaving is not None and node.leaving.copies]
     empty = [node.name for node in plans[0].nodes if node.fresh_data or node.host]
@@ -77,7 +81,7 @@ def _data(plans: Sequence[Plan], reports: Sequence[CheckReport], moved: int) -> 
 
 
 def support(cluster: Cluster, now: datetime) -> tuple[Fact, ...]:
-    """Return when the vendor's support for the running release ends. Nothing if it has published no day."""
+    """Describe when vendor support for the cluster's release ends. Empty if no date is published."""
     line = end_of_life(cluster.engine, cluster.version)
     if line is None:
         return ()

@@ -1,4 +1,4 @@
-"""What a summary consists of."""
+"""The data types of a summary."""
 
 from __future__ import annotations
 
@@ -8,7 +8,10 @@ from enum import StrEnum, auto
 
 
 class State(StrEnum):
-    """The most urgent first. The API shows the name, in lower case. The value names the icon of the page."""
+    """The overall state of a summary, ordered from most to least urgent.
+
+    The API exposes the lowercase name. The value selects the icon in the web UI.
+    """
 
     TROUBLE = "bad"
     NEEDS_OPERATOR = "you"
@@ -40,10 +43,12 @@ class ActionKind(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Action:
-    """Something that an operator can request from Shardlift. `main`: it is the next step.
+    """An action that an operator can request.
 
-    `command`: does it in a terminal; empty if only the page can. `image`, `node`: what it is about, if anything.
-    `confirmation`: why an interactive view must ask again before it acts; empty if it need not.
+    `main`: this is the recommended next step.
+    `command`: the equivalent CLI command, or empty if only the web UI offers the action.
+    `image`, `node`: the action's subject, if any.
+    `confirmation`: why an interactive view must prompt for confirmation, or empty if it need not.
     """
 
     kind: ActionKind
@@ -59,7 +64,7 @@ class Action:
 
 @dataclass(frozen=True, slots=True)
 class Fact:
-    """`warns`: the answer is a risk that nobody should overlook."""
+    """A labeled value with an optional explanation. `warns` highlights it as a risk."""
 
     label: str
     answer: str
@@ -69,9 +74,11 @@ class Fact:
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """What an operator must do. `command`: a command or a request to copy for it. `rule`: that of its finding.
+    """A step that an operator must take.
 
-    `commands`: those that are part of `text`.
+    `command`: a command or request to copy.
+    `rule`: the rule ID of the related finding.
+    `commands`: the commands that appear in `text`.
     """
 
     title: str
@@ -84,11 +91,13 @@ class Step:
 
 @dataclass(frozen=True, slots=True)
 class Summary:
-    """`sentence` has no full stop. `commands`: what an operator must run on a host now.
-    `detail_commands`: those that are part of `detail`.
+    """The status of a cluster, task or check, with facts and next steps.
 
-    Of a failure: `log` has the engine's lines around its `cause`, and `error` everything for a bug report.
-    `way_back`: while the hosts keep files for a rollback, the ways to end that. A person chooses one, or none.
+    `sentence`: the headline, without a final period.
+    `commands`: what an operator must run on a host now.
+    `detail_commands`: the commands that appear in `detail`.
+    `log`, `error`: after a failure, the engine log around its `cause`, and the full text for a bug report.
+    `way_back`: the optional choice between finalizing and rolling back, while the hosts have rollback data.
     """
 
     state: State
@@ -107,7 +116,7 @@ class Summary:
 
 @dataclass(frozen=True, slots=True)
 class AuditRecord:
-    """What someone has requested for a task."""
+    """An audit log entry for a request about a task."""
 
     at: datetime
     who: str

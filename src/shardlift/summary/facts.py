@@ -15,12 +15,12 @@ from shardlift.summary.standing import Standing, Trouble
 from shardlift.summary.wording import ENGINES, count, ms, release, some_are, text, when
 from shardlift.text.readable import some
 
-_SLOWER = 1.5  # times as slow as before
-_SLOWER_MS = 20  # and by so much at least
+_SLOWER = 1.5  # relative to the baseline latency
+_SLOWER_MS = 20  # the latency must also rise by this much
 
 
 def must_act(standing: Standing, *, may_act: bool, answer: str = "No", why: str = "") -> Fact:
-    """Return the answer of the work, unless the cluster itself needs a person."""
+    """Return the "Action required" fact. A cluster problem overrides the given value and reason."""
     label = "Action required" if may_act else "Operator action required"
     if standing.trouble is Trouble.SILENT:
         return Fact(label, "Yes", "The cluster is unreachable")
@@ -36,7 +36,7 @@ def must_act(standing: Standing, *, may_act: bool, answer: str = "No", why: str 
 
 
 def users(standing: Standing) -> Fact:
-    """Return whether users notice something."""
+    """Return the fact that reports whether the cluster's clients are affected."""
     label, seen = "Clients affected", standing.seen
     if standing.serves_without_data:
         return Fact(label, "Yes", "They can reach an empty node, and their writes to it will be lost")
@@ -93,7 +93,7 @@ def _searches(now: Served | None, before: Served | None) -> str:
 
 
 def version(standing: Standing) -> Fact:
-    """Return the release, or from which one to which one the task leads."""
+    """Return the cluster's release, or the source and target versions if the task changes it."""
     cluster, task, target = standing.cluster, standing.task, standing.target
     if task is None or task.kind not in NEW_IMAGE or target is None:
         return Fact("Version", release(cluster.engine, cluster.version))
@@ -104,7 +104,7 @@ def version(standing: Standing) -> Fact:
 
 
 def releases(standing: Standing) -> str:
-    """Return which releases the nodes say that they run: `2 nodes run 3.8.0, and 4 run 2.19.4`."""
+    """Describe the versions that the nodes report, such as "2 nodes run 3.8.0, and 4 nodes run 2.19.4"."""
     found = sorted({node.release for node in standing.seen.nodes}, reverse=True)
     counts = [(sum(node.release == one for node in standing.seen.nodes), one[1]) for one in found]
     return ", and ".join(f"{count(number, 'node runs', 'nodes run')} {one}" for number, one in counts)
@@ -133,7 +133,7 @@ def last_snapshot(saved: LastSnapshots | None, now: datetime) -> Fact:
 
 
 def describe_failed(saved: LastSnapshots) -> str:
-    """Name the repositories that failed verification."""
+    """Return a sentence that lists the repositories that failed verification."""
     return f"{'Repository' if len(saved.failed) == 1 else 'Repositories'} {some(saved.failed)} failed verification"
 
 

@@ -1,4 +1,4 @@
-"""Why a sub-step has failed, as its evidence says."""
+"""Extraction of failure causes from the evidence of sub-steps."""
 
 from __future__ import annotations
 
@@ -10,18 +10,18 @@ _LOG_LINES = 12
 
 
 def first_failure(task: Task | None) -> StepRow | None:
-    """Return the sub-step that has failed first. In a batch, those of other nodes may only follow from it."""
+    """Return the earliest failed sub-step. Later failures in the same batch may be only its consequences."""
     failed = [row for row in task.steps if row.status is StepStatus.FAILED] if task else []
     return min(failed, key=lambda row: (row.end is None, row.end), default=None)
 
 
 def cause_of(row: StepRow) -> str:
-    """Return why a sub-step has failed, in a few words: what the engine's log says, or else Shardlift's error."""
+    """Return a sub-step's truncated failure cause, taken from the engine log or else from Shardlift's error."""
     return cut(whole_cause(row))
 
 
 def what_failed(row: StepRow) -> str:
-    """Return words that continue the name of its node."""
+    """Return a phrase to follow the node name, such as "failed to start"."""
     return "failed to start" if row.order == SubStep.NODE_START else f"failed during {row.name.lower()}"
 
 
@@ -35,7 +35,7 @@ def log_of(row: StepRow) -> tuple[str, ...]:
 
 
 def around_cause(row: StepRow) -> tuple[str, ...]:
-    """Return a few lines of the engine's log: those around the cause, or else its end."""
-    log, first = log_of(row), whole_cause(row).partition("; ")[0].partition(" (")[0]  # a cause can join several lines
+    """Return the engine log lines around the failure cause, or the last lines if the cause is not found."""
+    log, first = log_of(row), whole_cause(row).partition("; ")[0].partition(" (")[0]  # a cause can span several lines
     hit = next((at for at in reversed(range(len(log))) if first in log[at]), len(log))
     return log[max(min(hit, len(log) - _LOG_LINES + 2) - 2, 0) :][:_LOG_LINES]

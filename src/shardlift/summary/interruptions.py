@@ -1,4 +1,4 @@
-"""What has held a task up: each failed attempt with its cause, and each wait between two nodes."""
+"""Task interruptions: failed attempts with their causes, and waits between nodes."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from shardlift.summary.wording import message, named, sentence, span, text
 
 
 async def interruptions_of(service: Service, task: Task) -> list[Interruption]:
-    """Return them, the oldest first. The journal fills in what a process of an earlier release has not stored."""
+    """Return a task's interruptions, oldest first. Failures that older releases did not store come from the journal."""
     found = list(await stored_interruptions(service.store.database, task.id))
     known = {(one.node, one.at) for one in found}
     for row in task.steps:
@@ -27,7 +27,7 @@ async def interruptions_of(service: Service, task: Task) -> list[Interruption]:
 
 
 def _end(one: Interruption, task: Task) -> datetime | None:
-    """Return when the next sub-step began, or when the task ended during a wait."""
+    """Return when an interruption ended: at the start of the next sub-step, or for a wait, when the task ended."""
     if one.kind == FAILURE and any(row.status is StepStatus.FAILED and row.end == one.at for row in task.steps):
         return None
     later = (row.begin for row in task.steps if row.begin is not None and row.begin > one.at)
@@ -35,7 +35,7 @@ def _end(one: Interruption, task: Task) -> datetime | None:
 
 
 def words_of(one: Interruption) -> str:
-    """Return its line in the history of the task."""
+    """Return an interruption's line in the task history."""
     if one.kind == FAILURE:
         where = SubStep(one.order or 0).title.lower()
         return text("{} failed during {}: {}", named(one.node or ""), where, message(one.reason))
@@ -49,9 +49,10 @@ def words_of(one: Interruption) -> str:
 
 
 def parts_by_node(task: Task, found: Sequence[Interruption], now: datetime) -> dict[str, list[Part]]:
-    """Return them as parts of the bars of nodes. A wait belongs to the node that came next.
+    """Convert interruptions to timeline segments by node. A wait is assigned to the node that follows it.
 
-    A failure that nobody has retried is in the journal, and a wait before the first node would only stretch the axis.
+    Failures without a retry are omitted, because the journal has them. So is a wait before the first node, which would
+    only stretch the time axis.
     """
     begins = [(row.begin, row.node) for row in task.steps if row.order == 0 and row.begin is not None]
     begins += [(one.begun_at, one.node) for one in found if one.begun_at is not None and one.node]
@@ -71,7 +72,7 @@ def parts_by_node(task: Task, found: Sequence[Interruption], now: datetime) -> d
 
 
 def overlaid(parts: Sequence[Part], over: Sequence[Part]) -> tuple[Part, ...]:
-    """Return all parts by time. Where both have one, that of `over` counts."""
+    """Merge two lists of timeline segments in time order. Where they overlap, `over` takes precedence."""
     left = list(parts)
     for top in over:
         before = [replace(one, end=min(one.end, top.begin)) for one in left if one.begin < top.begin]

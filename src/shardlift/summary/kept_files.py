@@ -1,4 +1,4 @@
-"""The kept files in words: the reminder, what a rollback loses, and why one has begun by itself."""
+"""Descriptions of rollback data, of what a rollback loses, and of why an automatic rollback started."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _OWN = frozenset({TaskKind.UPGRADING, TaskKind.ROLLING_BACK})
 
 
 def losses(kept: Kept, now: datetime) -> tuple[str, ...]:
-    """Return what a person must know before they confirm a rollback."""
+    """Return the data loss warnings that an operator must see before confirming a rollback."""
     return (
         text(
             "Everything written since {} will be lost, including documents, indices and settings.",
@@ -34,13 +34,13 @@ def kept_size(kept: Kept) -> str:
 
 
 def kept_words(kept: Kept, now: datetime) -> str:
-    """Return `1.2 GiB of rollback data for OpenSearch 2.19.4, since 02:08`."""
+    """Return a phrase such as "1.2 GiB of rollback data for OpenSearch 2.19.4, since 02:08"."""
     old = release_name(kept.release)
     return text("{} for {}, since {}", kept_size(kept), old, when(kept.since, now))
 
 
 def kept_fact(standing: Standing) -> Fact | None:
-    """Return the reminder for a list of facts. While the upgrade or its rollback runs, nobody needs it."""
+    """Return a reminder of any rollback data, except while the upgrade or its rollback is running."""
     kept, task = standing.cluster.kept, standing.task
     if kept is None or (standing.cluster.busy_with is not None and task is not None and task.kind in _OWN):
         return None
@@ -48,16 +48,16 @@ def kept_fact(standing: Standing) -> Fact | None:
 
 
 def why_returned(standing: Standing) -> str:
-    """Return why Shardlift has begun a rollback by itself."""
+    """Describe the failure that triggered an automatic rollback."""
     row = first_failure(standing.undone)
     where = text(" at {}: {}", named(row.node), message(sentence(cause_of(row)))) if row else "."
     return text("The upgrade failed{} {}", where, NOTHING_LOST)
 
 
 def ways(standing: Standing, upgrade: Task | None) -> tuple[Step, ...]:
-    """Return the ways to end the time with kept files, as far as Shardlift would accept them now.
+    """Return the finalize and rollback steps that are currently allowed.
 
-    `upgrade`: the task that saved them.
+    `upgrade` is the task that saved the rollback data.
     """
     cluster, task, kept = standing.cluster, standing.task, standing.cluster.kept
     if kept is None or task is None or cluster.busy_with is not None:
@@ -65,7 +65,7 @@ def ways(standing: Standing, upgrade: Task | None) -> tuple[Step, ...]:
     if standing.superseded and (task.id != kept.task_id or standing.undone_by is not None):
         return ()
     if task.kind is TaskKind.ROLLING_BACK and standing.phase is Phase.FAILED and not task.plan.automatic:
-        return ()  # its retry is the way
+        return ()  # the failed rollback must be retried instead
 
     def action(kind: ActionKind, label: str) -> tuple[Action, ...]:
         how = command("shardlift task {} {}", kind, task.id)

@@ -1,4 +1,4 @@
-"""What stands around the summary while somebody follows a task in a terminal."""
+"""The extra status details shown with the summary while a task is watched in a terminal."""
 
 from __future__ import annotations
 
@@ -18,7 +18,10 @@ _OFFER = re.compile(r"; `shardlift task rollback [^;]{1,200}")  # only in messag
 
 @dataclass(frozen=True, slots=True)
 class Live:
-    """Each text is empty if there is nothing to say. `version`: the target of an upgrade. `result`: of a success."""
+    """Status texts for the live task view, each empty if it does not apply.
+
+    `version` is the target of an upgrade, and `result` describes a successful task.
+    """
 
     title: str
     version: str
@@ -68,7 +71,7 @@ def _clients(standing: Standing) -> str:
 
 
 def _releases(standing: Standing) -> str:
-    """Return `es-2 runs 3.8.0; es-1 and es-3 run 2.19.4`, if the nodes differ."""
+    """List the nodes by version if they differ, such as "es-2 runs 3.8.0; es-1 and es-3 run 2.19.4"."""
     by_version: dict[str, list[str]] = {}
     for node in sorted(standing.seen.nodes, key=lambda one: one.name) if standing.is_mixed else ():
         by_version.setdefault(str(node.version), []).append(node.name)
@@ -76,16 +79,19 @@ def _releases(standing: Standing) -> str:
 
 
 def _notes(standing: Standing, task: Task) -> str:
-    """Return the task's message without the cause, which the summary has: the way back, and what is not restored."""
+    """Return the task message's notes on recovery and unrestored settings, without the cause that the summary shows."""
     row, said = standing.failure, task.fail_message or ""
     if standing.undone_by is not None and task.status is not TaskStatus.SUCCESS:
-        return ""  # the summary says how it was turned round
+        return ""  # the summary describes the recovery
     cause = describe_failure(row.node, row.order, row.name, row.evidence.get("error")) if row else ""
     return _OFFER.sub("", said.removeprefix(cause).removeprefix("; "))
 
 
 def _result(standing: Standing, task: Task) -> str:
-    """The health counts only if it was read after the end. A success has a message if something is not restored."""
+    """Describe a successful task, including the cluster health only if it was read after the task ended.
+
+    A successful task has a message only if something was not restored.
+    """
     ended = task.ended_at or standing.now
     took, seen = span((ended - (task.begun_at or task.created_at)).total_seconds()), standing.seen
     how = [str(seen.health.status)] if seen.health and not standing.superseded and seen.at >= last_turn(task) else []

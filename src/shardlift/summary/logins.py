@@ -8,7 +8,7 @@ from shardlift.summary.wording import text
 
 
 def remind_of_logins(upgrade: Task | None, when: str) -> str:
-    """Return the authentication methods that the upgrade's check could not test. Empty if there were none."""
+    """Return a reminder to test the authentication methods that the check could not, or an empty string."""
     findings = () if upgrade is None else upgrade.plan.findings
     found = next((one for one in findings if one.rule == logins_tested.id), None)
     if found is None:

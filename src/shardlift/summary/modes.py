@@ -1,4 +1,4 @@
-"""The wording of summaries for each task mode. Like the procedures of the executor, it is chosen once."""
+"""Summary wording for each task mode. As with the executor's procedures, the mode is resolved in one place."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _VERBS = {
 
 
 class RollingWording:
-    """Phrases for a task. `requester`: who started it, if the audit log has no record of that."""
+    """The phrases that describe a rolling task. `requester` is used if the audit log does not show who started it."""
 
     requester = "Shardlift"
     can_pause = True
@@ -42,13 +42,13 @@ class RollingWording:
 
     @property
     def activity(self) -> str:
-        """Return a phrase such as `upgrading node 2 of 3`."""
+        """A phrase for the current activity, such as "upgrading node 2 of 3"."""
         total = len(self._task.total)
         return f"{_VERBS[self._task.kind][0]} node {min(len(self._standing.done) + 1, total)} of {total}"
 
     @property
     def result(self) -> str:
-        """Return what a success achieved. It follows the name of the cluster."""
+        """A phrase for the result of a successful task, to follow the cluster name."""
         if self._task.kind is TaskKind.UPGRADING:
             return f"was upgraded to {self.target}"
         zones = sorted({node.to_zone for node in self._task.plan.nodes if node.to_zone})
@@ -56,7 +56,7 @@ class RollingWording:
         return f"{_VERBS[self._task.kind][1]} {self._nodes}{where}"
 
     def describe_duration(self, took: str) -> str:
-        """Return the words that follow `result`."""
+        """Return the duration phrase to append to `result`."""
         return f": {self._nodes} in {took}" if self._task.kind in NEW_IMAGE else f" in {took}"
 
     @property
@@ -93,7 +93,7 @@ class RollbackWording(FullRestartWording):
 
 
 class RejectionWording(RollingWording):
-    requester = "An operator"  # the record belongs to the upgrade
+    requester = "An operator"  # the audit record belongs to the upgrade task
     can_pause = False
 
     @property

@@ -1,4 +1,4 @@
-"""How all clusters stand, in one sentence."""
+"""The one-sentence overview of all clusters."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from shardlift.summary.standing import Standing
 
 
 def headline(standings: Sequence[Standing], *, may_act: bool) -> str:
-    """Return how many need a person, or else how many are in work."""
+    """Return a sentence on how many clusters need attention, or otherwise how many have running tasks."""
     states = Counter(one.state for one in standings if not one.is_interrupted)
     total, you = len(standings), "you" if may_act else "an operator"
     urgent = (
@@ -39,14 +39,14 @@ def headline(standings: Sequence[Standing], *, may_act: bool) -> str:
 
 
 def needs_nothing(one: Standing) -> bool:
-    """Return whether a list may count the cluster instead of naming it."""
+    """Return whether a cluster is healthy and unremarkable, so that a list can count it instead of showing it."""
     green = one.seen.health is not None and one.seen.health.status is Health.GREEN
     news = one.is_mixed or one.has_returned or one.cluster.kept is not None
     return one.state in {State.UPGRADABLE, State.OK} and green and not news
 
 
 def counted(quiet: Sequence[Standing], *, more: bool) -> str:
-    """Return the line for several clusters that need nothing. `more`: others stand above it."""
+    """Return one line for the clusters that need no attention. `more` means that others are listed above it."""
     if not more:
         return f"All {len(quiet)} are green"
     newer = sum(one.state is State.UPGRADABLE for one in quiet)

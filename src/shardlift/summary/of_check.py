@@ -1,4 +1,4 @@
-"""The verdict of a check: whether the work can begin, and what to fix first."""
+"""Check verdicts: whether a task can start, and what to fix first."""
 
 from __future__ import annotations
 
@@ -23,8 +23,8 @@ from shardlift.text.printed import command
 from shardlift.text.readable import folded, merge_repeats
 from shardlift.work.checking.reports import CheckReport
 
-_NOT_DEAD = "dead_node_is_down"  # a warning that the verdict has
-NODE_DOWN = "nodes_present"  # and another one
+_NOT_DEAD = "dead_node_is_down"  # a warning that is part of the verdict
+NODE_DOWN = "nodes_present"  # also part of the verdict
 _NOT_BEGUN = "Nothing was started."
 _TOO_SMALL = "The cluster is too small to stay available while a node is down. Use --downtime, or add nodes. "
 
@@ -42,10 +42,12 @@ def upgrade_verdict(
     named: bool = True,
     causes: Mapping[str, str] | None = None,
 ) -> Summary:
-    """Return the verdict on an upgrade to `goal`, from the check of each of its hops.
+    """Build the verdict for an upgrade to `goal` from the checks of its hops.
 
-    `needs`: its `costs`. `snapshot`: Shardlift takes one first. `named`: the operator has chosen the goal.
-    `causes`: why nodes have failed in the last task.
+    The cost facts come from `costs`.
+    `snapshot`: Shardlift takes a snapshot first.
+    `named`: the operator chose the target explicitly.
+    `causes`: the failure cause of each node in the last task.
     """
     there, left = release(goal.engine, goal.version), sum(node.image_id != goal.id for node in cluster.nodes)
     if not left or not (named or hops[0].plan or hops[0].findings):
@@ -70,13 +72,13 @@ def upgrade_verdict(
 
 
 def upgrade_wish(goal: Image, hops: int = 1, *, downtime: bool = False) -> str:
-    """Return the words that continue "books can ..."."""
+    """Describe an upgrade as a verb phrase that completes "The cluster can ..."."""
     several = f" in {hops} hops" if hops > 1 else ""
     return f"be upgraded to {release(goal.engine, goal.version)}{several}{' with a full-cluster restart' * downtime}"
 
 
 def move_verdict(cluster: Cluster, request: Move, report: CheckReport, now: datetime, needs: Sequence[Fact]) -> Summary:
-    """Return the verdict on a restart, a replacement or a change of zones. `needs`: its `costs`."""
+    """Build the verdict for a restart, replacement or zone change. The cost facts come from `costs`."""
     wish = move_wish(cluster, request, len(report.plan.nodes) if report.plan else 0)
     if request.policy.downtime and (request.policy.script or request.policy.reboot):
         more = f"; excluding the time for the {'reboot' if request.policy.reboot else 'script'}"
@@ -86,7 +88,7 @@ def move_verdict(cluster: Cluster, request: Move, report: CheckReport, now: date
 
 
 def move_wish(cluster: Cluster, request: Move, nodes: int = 0) -> str:
-    """Return the words that continue "books can ...". `nodes`: how many the plan has, if there is one."""
+    """Describe a request as a verb phrase that completes "The cluster can ...". `nodes` is the plan's size, if any."""
     which = count(nodes, "node") if nodes else "these nodes"
     if isinstance(request, ReplaceRequest):
         name = next((node.name for node in cluster.nodes if request.node in {node.id, node.name}), request.node)
@@ -103,7 +105,7 @@ def _zones(names: str) -> str:
 
 
 def existing_verdict(report: ExistingReport, *, named: bool = True) -> Summary:
-    """Return the verdict on a cluster that Shardlift has only read by its URL. `named`: as in `upgrade_verdict`."""
+    """Build the verdict for a cluster that was checked by URL. `named` is as in `upgrade_verdict`."""
     cluster = report.cluster
     range_s = None if report.low_s is None or report.high_s is None else (report.low_s, report.high_s)
     needs = costs(cluster, [report.check], None, range_s)
@@ -124,7 +126,7 @@ def existing_verdict(report: ExistingReport, *, named: bool = True) -> Summary:
 
 
 def path_verdict(report: ExistingReport) -> Summary:
-    """Return the verdict on the upgrade path of a cluster that Shardlift has only read by its URL."""
+    """Build the verdict for the upgrade path of a cluster that was checked by URL."""
     assert report.path is not None, "the caller has checked that"
     checks = [hop.check for hop in report.path.hops]
     return upgrade_verdict(report.cluster, report.image, checks, report.seen.at, costs(report.cluster, checks, None))
@@ -133,7 +135,10 @@ def path_verdict(report: ExistingReport) -> Summary:
 def verdict(
     cluster: Cluster, wish: str, findings: Iterable[Finding], facts: Sequence[Fact], image: str = ""
 ) -> Summary:
-    """Return the verdict. `wish` continues "books can ...". `image`: the target of an upgrade."""
+    """Build a verdict from a check's findings.
+
+    `wish` is a verb phrase that completes "The cluster can ...". `image` is the target of an upgrade.
+    """
     blocks, to_mind, warnings = sorted_out(cluster, findings)
     name, steps = cluster.name, tuple(_step(cluster, one, image) for one in blocks or to_mind)
     if blocks:
@@ -155,7 +160,7 @@ def verdict(
 def _with_repairs(
     found: Summary, cluster: Cluster, wish: str, report: CheckReport, causes: Mapping[str, str]
 ) -> Summary:
-    """Return the verdict on a plan that begins with nodes that are down. What has stopped them may still be there."""
+    """Amend the verdict if the plan first repairs nodes that are down, since their failure cause may persist."""
     nodes = report.plan.nodes if report.plan else ()
     down = [node.name for node in nodes if node.repair]
     if not down:
@@ -170,10 +175,10 @@ def _with_repairs(
 
 
 def sorted_out(cluster: Cluster, findings: Iterable[Finding]) -> tuple[list[Found], list[Found], list[Found]]:
-    """Return what blocks, what a person must mind on the hosts, and what is good to know. Equal findings are one."""
+    """Split findings into blocking issues, host issues and other warnings, merging duplicates."""
     tagged = ({**one.as_dict(), "tag": one.tag or ""} for one in findings)
     found = merge_repeats(folded(tagged, "`shardlift check --json`"))
-    by_hand = not cluster.driver or kind_of(cluster.driver).by_hand  # otherwise Shardlift minds these things
+    by_hand = not cluster.driver or kind_of(cluster.driver).by_hand  # otherwise Shardlift fixes host issues itself
     warnings = [one for one in found if one["severity"] == Severity.WARN]
     to_mind = [one for one in warnings if by_hand and one["tag"] == FindingTag.NODE_WOULD_NOT_START]
     blocks = [one for one in found if one["severity"] == Severity.BLOCK]
@@ -181,7 +186,7 @@ def sorted_out(cluster: Cluster, findings: Iterable[Finding]) -> tuple[list[Foun
 
 
 def to_know(cluster: Cluster, findings: Iterable[Finding]) -> list[tuple[str, Found]]:
-    """Return what is good to know, each with its first sentence."""
+    """Return the warnings that the verdict does not cover, each with its title."""
     warnings = sorted_out(cluster, findings)[2]
     return [(_title(cluster, one), one) for one in warnings if one["rule"] not in {_NOT_DEAD, NODE_DOWN}]
 
@@ -196,7 +201,7 @@ def _step(cluster: Cluster, found: Found, image: str) -> Step:
     request = found["remedy"] if commands == (found["remedy"],) else ""
     remedy = "To fix it, send this request:" if request else sentence(found["remedy"])
     words = message(f"Evidence: {found['evidence']}. {remedy}")
-    action = _action(cluster, found, image) if cluster.id else None  # otherwise Shardlift has only read the cluster
+    action = _action(cluster, found, image) if cluster.id else None  # a cluster that was checked by URL has no ID
     actions = (action,) if action else ()
     return Step(_title(cluster, found), words, request, actions, found["rule"], () if request else commands)
 

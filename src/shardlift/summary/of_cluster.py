@@ -1,4 +1,4 @@
-"""Summaries in which the cluster itself is the news: it is well, in trouble, or between the tasks of a path."""
+"""Summaries of a cluster that is idle, has a problem, or is between the tasks of an upgrade path."""
 
 from __future__ import annotations
 
@@ -39,12 +39,12 @@ from shardlift.text.readable import release_name
 from shardlift.text.remedy import read_remedy
 
 _TODO_MAX = 3
-_LIFTS_BLOCKS = Version.parse("7.4.0")  # of Elasticsearch
+_LIFTS_BLOCKS = Version.parse("7.4.0")  # the first Elasticsearch version that removes flood-stage blocks itself
 _LOOK = "sudo journalctl --unit '*search*' --unit wazuh-indexer --unit graylog-datanode --since '1 hour ago'"
 
 
 def idle_summary(standing: Standing, *more: Fact) -> Summary:
-    """Return the summary of a cluster on which nothing works, and which is not in trouble."""
+    """Summarize a cluster that has no active task and no problem."""
     cluster, health, newer = standing.cluster, standing.seen.health, standing.newer
     if standing.phase is Phase.INCOMPLETE:
         return _incomplete(standing)
@@ -79,7 +79,7 @@ def idle_summary(standing: Standing, *more: Fact) -> Summary:
 
 
 def _last_failure(standing: Standing) -> str:
-    """Return why the last task has failed. Its end does not remove the cause, so the next one would meet it again."""
+    """Describe why the last task failed, because the same cause would also affect the next one."""
     row, task = standing.failure, standing.task
     if task is not None and task.plan.automatic and standing.phase is Phase.DONE:
         return why_returned(standing)
@@ -103,7 +103,7 @@ def _incomplete(standing: Standing) -> Summary:
 
 
 def trouble_summary(standing: Standing, *, may_act: bool) -> Summary:
-    """Return the summary of a cluster that is silent or red, or that misses nodes or disk space."""
+    """Summarize a cluster that is unreachable, red, missing nodes or out of disk space."""
     cluster, seen, down = standing.cluster, standing.seen, text("{} down", some_are(standing.down))
     failure = standing.failure if standing.failure and standing.failure.node in standing.down else None
     if standing.trouble is Trouble.SILENT:
@@ -156,7 +156,7 @@ def _repairs(standing: Standing) -> Iterator[Step]:
     cluster, task = standing.cluster, standing.task
     half = [name for name in standing.down if name in left_half_done(task)]
     if task is not None and left_down(task) and cluster.kept is not None and task.kind is not TaskKind.REBOOTING:
-        return  # its nodes may have half of a release, and only the rollback is offered
+        return  # the nodes may be partially upgraded, so only a rollback is offered
     if half and task is not None and task.kind is TaskKind.UPGRADING and (again := _upgrade_again(standing, "Repair")):
         if standing.failure is not None:
             yield Step(text("Fix the cause on {}", named(standing.failure.node)), "Otherwise it will fail again.")
@@ -200,7 +200,7 @@ def _repairs(standing: Standing) -> Iterator[Step]:
 
 def _upgrade_again(standing: Standing, label: str) -> Action | None:
     task = standing.task
-    if standing.cluster.kept is not None:  # a rule refuses it
+    if standing.cluster.kept is not None:  # a rule blocks upgrades while there is rollback data
         return None
     if task is not None and standing.phase is Phase.STOPPED and task.kind is not TaskKind.REJECTING:
         return check_upgrade(standing.cluster, label, standing.reference or task.image_id)
@@ -214,13 +214,13 @@ def check_upgrade(cluster: Cluster, label: str, image: str) -> Action:
 
 
 def create_finding_step(found: Mapping[str, Any]) -> Step:
-    """Return the step for a stored finding."""
+    """Build an operator step from a stored finding."""
     title, remedy = message(f"{found['subject']}: {found['reason']}"), read_remedy(found)
     return Step(title, message(sentence(remedy)), commands=remedy.commands)
 
 
 def too_old(standing: Standing) -> bool:
-    """Return whether only old indices hold up the next hop of the path."""
+    """Return whether old indices are the only thing blocking the upgrade path's next hop."""
     waits = standing.path.waits if standing.path else None
     return waits is not None and standing.phase is Phase.PATH_BLOCKED and waits.rules == ("index_compatible",)
 
@@ -228,7 +228,7 @@ def too_old(standing: Standing) -> bool:
 def path_summary(
     standing: Standing, goal: Image | None, *, may_act: bool, may_rebuild: bool, old_indices: int | None = None
 ) -> Summary:
-    """Return the summary of an upgrade path without a running task. `goal`: the release of its next hop."""
+    """Summarize an upgrade path that has no running task. `goal` is the target of its next hop."""
     cluster, path = standing.cluster, standing.path
     assert path is not None, "the caller has looked"
     waits, you = path.waits, "you" if may_act else "an operator"

@@ -1,4 +1,4 @@
-"""The verdict of a comparison, and what a check says about the last one."""
+"""Summaries of query comparisons, including the latest result that an upgrade check shows."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from shardlift.summary.wording import at_time, count, joined, message, named, ro
 from shardlift.text.printed import command
 from shardlift.text.readable import release_name, some
 
-_SOURCES = {  # as a label, and after a number
+_SOURCES = {  # (label, phrase that follows a count)
     Source.FILE: ("Your queries", "from your file"),
     Source.CAPTURED: ("Captured queries", "captured"),
     Source.OBJECTS: ("Stored objects", "for stored objects"),
@@ -37,7 +37,7 @@ _SHOWN = 10
 
 
 def standing_of(job: Job, operation: Operation) -> Summary:
-    """Return the verdict, or what happens, or why there is none."""
+    """Summarize a comparison job: its verdict, its progress, or why it ended without a result."""
     order, name, error = job.comparison, operation.subject, operation.error
     assert order is not None, "each job of this kind has one"
     if order.outcome is not None:
@@ -58,7 +58,7 @@ def standing_of(job: Job, operation: Operation) -> Summary:
 
 
 def comparison_summary(name: str, comparison: Comparison, outcome: Outcome) -> Summary:
-    """Return the verdict. `name`: of the cluster."""
+    """Summarize a finished comparison. `name` is the cluster name."""
     is_fine, verdict = _verdict(outcome)
     said = text("{} on {}: {}", name, release_name(comparison.target), verdict)
     details = []
@@ -72,7 +72,7 @@ def comparison_summary(name: str, comparison: Comparison, outcome: Outcome) -> S
 
 
 def _verdict(outcome: Outcome) -> tuple[bool, str]:
-    """Return whether the application was seen to be unaffected, and the words for it."""
+    """Return whether the comparison showed the application to be unaffected, and a description of the result."""
     if not outcome.compared:
         cause = "the target did not start" if outcome.failed_to_start else "no request ran on both versions"
         return False, f"not compared, because {cause} in the sandbox"
@@ -103,7 +103,7 @@ def _facts(comparison: Comparison, outcome: Outcome) -> Iterator[Fact]:
     host = f"In a sandbox on the host of {comparison.node}"
     yield Fact("Versions", f"{release_name(comparison.source)} and {comparison.target.partition(':')[2]}", host)
     yield from (Fact(_SOURCES[source][0], _describe_tally(tally)) for source, tally in outcome.tallies.items())
-    if not outcome.tallies:  # a record of 1f3a1b29
+    if not outcome.tallies:  # records written by release 1f3a1b29 have no tallies
         yield Fact("Queries", _count_by_source({SOURCES[key]: one for key, one in outcome.compared.items()}) or "None")
     for snapshot in dict.fromkeys(one.snapshot for one in outcome.copied):
         copied = [one for one in outcome.copied if one.snapshot == snapshot]
@@ -139,7 +139,7 @@ def _count_by_source(counts: Mapping[Source, int]) -> str:
 
 
 def places(difference: Difference) -> dict[str, str]:
-    """Return where a difference was seen, by label."""
+    """Return the lines, objects, fields and queries in which a difference was found, by label."""
     found = {
         "Lines": _list(difference.lines),
         "Objects": _list(difference.objects),
@@ -150,7 +150,7 @@ def places(difference: Difference) -> dict[str, str]:
 
 
 def running_comparison(jobs: Sequence[Job], now: datetime) -> Iterator[Fact]:
-    """Yield why a second engine runs on a host."""
+    """Yield a fact for each running comparison, to explain the extra engine process on its host."""
     for job in jobs:
         if job.comparison is not None and job.ended_at is None:
             target = release_name(job.comparison.target)
@@ -159,7 +159,7 @@ def running_comparison(jobs: Sequence[Job], now: datetime) -> Iterator[Fact]:
 
 
 def last_comparison(cluster: Cluster, goal: Image, jobs: Sequence[Job], now: datetime) -> Fact:
-    """Return how the last comparison with this release has ended, or offer one. `jobs`: the newest first."""
+    """Describe the latest comparison with the target release, or suggest one. `jobs` is sorted newest first."""
     again = command("shardlift compare {} --to {}", cluster.name, goal.version)
     for job in jobs:
         if job.comparison and job.comparison.target == goal.reference and (outcome := job.comparison.outcome):

@@ -1,4 +1,4 @@
-"""How a group of clusters stands: after its check, and once it has begun."""
+"""Summaries of an upgrade group's check and progress."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _FRESH_S = 5.0
 
 @dataclass(frozen=True, slots=True)
 class Line:
-    """One cluster of a group. `strong`: the beginning of its words, if it needs a person."""
+    """The status line of one cluster in a group. `strong` is a highlighted prefix, set if action is needed."""
 
     cluster: Cluster
     state: State
@@ -36,7 +36,7 @@ class Line:
 
 
 def checked_line(one: Checked, *, snapshot: bool = False) -> Line:
-    """Return what the check has found. `snapshot`: Shardlift takes one first."""
+    """Return the status line for one cluster's check. `snapshot` means that Shardlift takes a snapshot first."""
     cluster = one.cluster
     if one.error is not None:
         return Line(cluster, State.NEEDS_OPERATOR, message(sentence(one.error.message)), "Not checked:")
@@ -85,7 +85,7 @@ def _way_back(saved: LastSnapshots | None) -> str:
 
 
 def verdict(found: Sequence[Checked], *, snapshot: bool = False) -> Summary:
-    """Return the verdict on all clusters of a group."""
+    """Build the combined check verdict for all clusters in a group."""
     ready = [one for one in found if one.ready]
     goal = _goal([one.hops[-1].hop.image for one in found if one.hops])
     unsaved = 0 if snapshot else sum(bool(_way_back(one.hops[0].check.snapshots)) for one in ready)
@@ -103,14 +103,14 @@ def _goal(images: Sequence[Image | None]) -> str:
 
 
 def status_of(members: Sequence[Member]) -> UpgradePathStatus:
-    """Return RUNNING while one path is, and SUCCESS if all are."""
+    """Return RUNNING if any member's upgrade path is running, SUCCESS if all succeeded, and otherwise ABORTED."""
     found = {one.path.status for one in members}
     running = UpgradePathStatus.RUNNING
     return running if running in found else found.pop() if len(found) == 1 else UpgradePathStatus.ABORTED
 
 
 async def progress(service: Service, members: Sequence[Member], *, may_act: bool) -> tuple[Summary, list[Line]]:
-    """Return how a group stands that has begun, and a line for each cluster."""
+    """Return the summary of a started group, and a status line for each cluster."""
     going = [one.cluster for one in members if one.path.status is UpgradePathStatus.RUNNING]
     now = {one.cluster.id: one for one in await standings.of_clusters(service, going, _FRESH_S)}
     goals = [standings.image_of(service, one.cluster, one.path.hops[-1].image_id) for one in members]
@@ -122,7 +122,10 @@ async def progress(service: Service, members: Sequence[Member], *, may_act: bool
 
 
 def _line(one: Member, standing: Standing | None, goal: str, *, may_act: bool) -> Line:
-    """`standing`: None once its path has ended. The runner ends a path a moment after its last task."""
+    """Return a group member's status line. `standing` is None once its upgrade path has ended.
+
+    The task is checked too, because the runner ends a path shortly after its last task.
+    """
     cluster, path = one.cluster, one.path
     task = standing.task if standing is not None and standing.task and standing.task.id == path.task_id else None
     arrived = task is not None and task.status is TaskStatus.SUCCESS and path.begun == len(path.hops)

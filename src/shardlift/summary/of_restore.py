@@ -1,4 +1,4 @@
-"""How a restore stands, in the words of terminal and page."""
+"""Summaries of snapshot restores, shared by the CLI and the web UI."""
 
 from __future__ import annotations
 
@@ -16,9 +16,11 @@ _ABOUT_INDICES = ("lifecycle_suspension", "ism_assignment", "backing_index")
 
 @dataclass(frozen=True, slots=True)
 class RestoreWords:
-    """`state`: running, ok or trouble. `amount`: what is there, a `part` of all. `advice`: after a failure.
+    """The status of a snapshot restore, for display.
 
-    `cause`: the first part of the advice.
+    `state`: running, ok or trouble.
+    `amount`, `part`: the progress as text and as a fraction.
+    `advice`: what to do after a failure. It starts with `cause`.
     """
 
     state: str
@@ -32,7 +34,7 @@ class RestoreWords:
 def of_restore(
     snapshot: str, cluster: str, indices: Sequence[IndexRestore], total_bytes: int | None = None
 ) -> RestoreWords:
-    """Return the words for these indices. `total_bytes`: only who has begun the restore knows them."""
+    """Summarize the restore of the given indices. `total_bytes` is known only to the caller that started it."""
     shards, left = sum(one.shards for one in indices), sum(one.left for one in indices)
     done_bytes, failed = sum(one.done_bytes for one in indices), [one for one in indices if one.failed]
     of_all = f" of {size(total_bytes)}" if total_bytes else ""
@@ -64,7 +66,7 @@ def restore_notes(report: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
     """Yield each problem of a `RestoreReport` in JSON form, with its remedy. Equal problems are grouped."""
     groups: dict[tuple[str, str], list[Mapping[str, str]]] = {}
     for one in report.get("missing", ()):
-        # Each refusal names its own request, but all have one remedy.
+        # Each refusal mentions its own request, but they share one remedy.
         groups.setdefault((one["kind"] if one["kind"] in _ABOUT_INDICES else "", one["remedy"]), []).append(one)
     for (kind, remedy), missing in groups.items():
         subject = some([named(one["name"]) for one in missing]) if kind else f"Missing {object_names(missing)}"
@@ -77,7 +79,7 @@ def restore_notes(report: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
 
 
 def object_names(objects: Iterable[Mapping[str, str]]) -> str:
-    """Return a list such as `ingest pipeline a, b; alias c`."""
+    """Format object names grouped by kind, such as "ingest pipeline a, b; alias c"."""
     kinds: dict[str, list[str]] = {}
     for one in objects:
         kinds.setdefault(one["kind"], []).append(named(one["name"]))

@@ -1,4 +1,4 @@
-"""The summary of a task, for each phase that it can be in."""
+"""Task summaries for each phase."""
 
 from __future__ import annotations
 
@@ -50,14 +50,14 @@ _HOSTS_MAX, _LATE_S = 3, 60
 
 
 def task_summary(standing: Standing, records: Sequence[AuditRecord], *, may_act: bool) -> Summary:
-    """Return the summary of the task. `records`: what people have done to it, the newest first."""
+    """Summarize a task. `records` are its audit records, newest first."""
     assert standing.task is not None, "the caller has looked"
     teller = _Teller(standing, standing.task, records, may_act)
     return _SUMMARIES[standing.phase](teller) if standing.undone_by is None else teller.undone()
 
 
 def ends_in_s(standing: Standing) -> float | None:
-    """Return the seconds until the end, if it comes without a person and without luck."""
+    """Return the estimated seconds remaining, or None if that depends on an operator or an external event."""
     task = standing.task
     if task is None or standing.phase not in {Phase.RUNS, Phase.WINDOW} or standing.trouble is not None:
         return None
@@ -66,7 +66,7 @@ def ends_in_s(standing: Standing) -> float | None:
 
 
 def back_soon(standing: Standing) -> str:
-    """Return `, and should be back in about 2 minutes`. Empty if the plan does not say it."""
+    """Return a suffix such as ", and should be back in about 2 minutes". Empty if the plan has no estimate."""
     task = standing.task
     if task is None or task.plan.downtime_s is None or task.policy.by_hand or standing.phase is not Phase.RUNS:
         return ""
@@ -77,7 +77,7 @@ def back_soon(standing: Standing) -> str:
 
 
 def doing(row: StepRow, new: str = "") -> str:
-    """Return what a node is doing in this sub-step. `new`: its target version."""
+    """Describe what a node is doing in a sub-step. `new` is its target version."""
     return (
         "preparing" if row.order < SubStep.NODE_SHUTDOWN
         else "stopping" if row.order == SubStep.NODE_SHUTDOWN
@@ -88,19 +88,18 @@ def doing(row: StepRow, new: str = "") -> str:
 
 
 def closed_gates(waits: Wait | None) -> list[str]:
-    """Return the names of the gates that hold a task, as `--gate` takes them."""
+    """Return the `--gate` names of the gates that are blocking a task."""
     return [GATES[rule] for rule in waits.rules if rule in GATES] if waits else []
 
 
 def _closed(finding: Mapping[str, str]) -> str:
-    """Return a sentence about the finding of a gate."""
     gate = f"The gate {GATES[rule]}" if (rule := finding.get("rule", "")) in GATES else "A gate"
     return text("{} is closed at {}: {}.", gate, named(finding["subject"]), message(finding["evidence"]))
 
 
 @dataclass(frozen=True)
 class _Teller:
-    """Says each phase of one task."""
+    """Builds a task's summary, with one method per phase."""
 
     standing: Standing
     task: Task
@@ -148,7 +147,7 @@ class _Teller:
         eta = self.standing.eta
         return Fact(label, text("{} remaining", about(eta.left_s)), why) if eta else Fact(label, why)
 
-    # it works
+    # Active phases
 
     def prepares(self) -> Summary:
         waits = self.task.waits
@@ -180,7 +179,7 @@ class _Teller:
         return self._summary(said, self._now(), self._progress(), *pause, why=why)
 
     def _runs_together(self) -> Summary:
-        """Nobody can pause it, because no node comes after this batch."""
+        """Summarize a running full-cluster restart. It cannot be paused, because all nodes are in one batch."""
         standing, task = self.standing, self.task
         said = text("{}: {}", self._name, self._wording.activity)
         if standing.in_downtime:
@@ -240,7 +239,7 @@ class _Teller:
     def _noun(self) -> str:
         return NOUNS[self.task.kind]
 
-    # it waits by itself
+    # Waits that end automatically
 
     @property
     def _goes_on(self) -> str:
@@ -278,7 +277,7 @@ class _Teller:
             act, why = "Yes", "The cluster stays down until then"
         return self._summary(said, reason, Fact("Nodes remaining", str(self._left)), act=act, why=why)
 
-    # it waits for a person
+    # Waits for an operator
 
     def approval(self) -> Summary:
         standing = self.standing
@@ -321,7 +320,7 @@ class _Teller:
         one, commands = named(node), todo.commands
         third = Fact("Next", "Shardlift continues automatically", text("when {} has rejoined", one))
         asks = f"{self._name} is waiting for {self._you}"
-        if not todo:  # something has gone wrong on the hosts
+        if not todo:  # there is a problem on the hosts
             problem = str(waits.evidence.get("problem", ""))
             said = text("{}: {}", asks, message(cut(problem))) if problem else asks
             detail = message(sentence(problem or f"Waiting for {waits.reason}"))
@@ -349,7 +348,7 @@ class _Teller:
             "{} is paused {} until {} it", self._name, where, "you resume" if self.may_act else "an operator resumes"
         )
         reason = message(f"Waiting for {self.task.waits.reason}.") if self.task.waits else ""
-        asked = by is not None and self.task.waits == paused(self.task.id)  # not by limits, nor by a restored backup
+        asked = by is not None and self.task.waits == paused(self.task.id)  # not by a gate or a backup restore
         who = text("{} paused it {}.", by.who, at_time(by.at, self.standing.now)) if by and asked else reason
         mixed = ", and the cluster runs two versions" if self.standing.is_mixed else ""
         meanwhile = f"Until then, rebalancing stays disabled{mixed}." if self.task.begun_at else ""
@@ -399,14 +398,14 @@ class _Teller:
             if one.get("rule") in GATES:
                 todo[at] = replace(todo[at], title=_closed(one).removesuffix("."))
         error, remedy = str(row.evidence.get("error", "")), str(row.evidence.get("remedy", "fix the cause"))
-        if self.standing.undone_by and "commands" not in row.evidence:  # a record of an earlier release
+        if self.standing.undone_by and "commands" not in row.evidence:  # stored by an earlier release
             remedy = remedy.partition(" then retry")[0].rstrip(",;")
-        error = "" if cause_of(row) == whole_cause(row) else error  # the sentence has a short cause already
+        error = "" if cause_of(row) == whole_cause(row) else error  # a short cause is already in the headline
         advice = message(" ".join(map(sentence, filter(None, (error, remedy)))))
         title = "Review the failure" if "fix the cause" in advice.lower() else "Fix the cause"
         return tuple(todo) or (Step(title, advice, commands=read_remedy(row.evidence).commands),)
 
-    # it has ended
+    # Final phases
 
     def undone(self) -> Summary:
         row = self.standing.failure
@@ -428,7 +427,10 @@ class _Teller:
         return replace(summary, state=State.UNKNOWN if standing.trouble is None else State.TROUBLE)
 
     def _moved(self) -> Fact:
-        """A plan counts what has to leave nodes. The total also has what the engine copies back and rebalances."""
+        """Return the total data moved, and how much of it was evacuation.
+
+        A plan counts only evacuation, while the total also includes shard recovery and rebalancing.
+        """
         task = self.task
         total, evacuated = bytes_moved(task), sum(gone for _, gone, _ in evacuations(task))
         if size(total) != size(evacuated):

@@ -18,7 +18,7 @@ from shardlift.text.printed import command
 def undone_summary(
     standing: Standing, target: str, rejected: AuditRecord | None, remedies: tuple[Step, ...]
 ) -> Summary:
-    """`target`: the release of the upgrade. `remedies`: those for its failure."""
+    """Summarize a rolled-back or rejected upgrade to `target`. `remedies` are the steps that address its failure."""
     task, back, row = standing.task, standing.undone_by, standing.failure
     assert task is not None, "the caller has looked"
     assert back is not None, "the caller has looked"

@@ -1,4 +1,4 @@
-"""How long the nodes of a task take, and with what."""
+"""Node durations within a task, broken down into timeline segments."""
 
 from __future__ import annotations
 
@@ -16,7 +16,10 @@ _USUAL_OF = 9
 
 @dataclass(frozen=True, slots=True)
 class Part:
-    """A phase of a node: ready, away, back, hold (it waits for a person) or fail. Times are seconds since 1970."""
+    """One segment of a node's timeline, with Unix timestamps in seconds.
+
+    `phase` is "ready" (preparing), "away" (down), "back" (rejoining), "hold" (waiting for an operator) or "fail".
+    """
 
     phase: str
     begin: float
@@ -24,10 +27,11 @@ class Part:
 
 
 def usual_s(task: Task, done: Sequence[str], now: datetime) -> float | None:
-    """Return the time of a node. Waits for people do not count.
+    """Return the typical seconds per node, excluding waits for an operator.
 
-    It is what the ETA expects of the nodes that have not begun, so that pace and end agree: a canary that was evacuated
-    says little about nodes that keep their data. Without such nodes, it is that of the last ones that are done.
+    This uses the ETA's estimate for the nodes that have not started, so that the two figures agree: an evacuated canary
+    is a poor predictor for nodes that keep their data. If no such nodes remain, it is the median of the most recently
+    finished ones.
     """
     estimate, begun = eta(task, now) if done else None, {*done, *task.current}
     batches = zip(task.plan.batches, estimate.batches_s if estimate else (), strict=False)
@@ -48,7 +52,10 @@ def begun_rows(task: Task, node: NodePlan) -> list[StepRow]:
 
 
 def parts_of(task: Task, node: NodePlan, now: datetime) -> tuple[Part, ...]:
-    """Join sub-steps to phases. A retried sub-step keeps its first begin, so each begins where the last ended."""
+    """Merge a node's sub-steps into timeline segments.
+
+    A retried sub-step keeps its original start time, so each segment starts where the previous one ended.
+    """
     parts: list[Part] = []
     for row in begun_rows(task, node):
         assert row.begin is not None, "only such rows"
@@ -64,7 +71,7 @@ def parts_of(task: Task, node: NodePlan, now: datetime) -> tuple[Part, ...]:
 def _phases(row: StepRow, task: Task, node: NodePlan, end: float) -> Iterator[tuple[str, float]]:
     if row.status is StepStatus.FAILED:
         yield "fail", end
-    elif row.order == SubStep.NODE_SHUTDOWN and task.policy.by_hand:  # the node runs until a person stops it
+    elif row.order == SubStep.NODE_SHUTDOWN and task.policy.by_hand:  # the node runs until an operator stops it
         yield "hold", end
     elif row.order == SubStep.CLUSTER_REJOIN and node.canary and row.approved_at is not None:
         yield from (("hold", row.approved_at.timestamp()), ("back", end))

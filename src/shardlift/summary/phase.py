@@ -1,4 +1,4 @@
-"""Where a task is, and which nodes it has taken out of the cluster. The task alone says that."""
+"""A task's phase and the nodes that it has stopped, derived from the task record alone."""
 
 from __future__ import annotations
 
@@ -10,9 +10,11 @@ from shardlift.model.sub_step import STOPPING
 
 
 class Absence(StrEnum):
-    """Why a node of a task is not in the cluster, or may not be.
+    """The reason why a task's node is, or may be, missing from the cluster.
 
-    DUE: its turn to stop has come, and it may still run. JOINING: it runs again. REPAIR: it was down before the task.
+    REPAIR: it was already down before the task.
+    DUE: it is due to stop, but may still be running.
+    JOINING: it has restarted.
     """
 
     REPAIR = auto()
@@ -22,10 +24,12 @@ class Absence(StrEnum):
 
 
 class Phase(StrEnum):
-    """Where the work of Shardlift on the cluster is.
+    """The phase of Shardlift's work on a cluster.
 
-    STOPPED: a task has ended early, and nobody can retry it. PATH_WAITS, PATH_BLOCKED: before or between the tasks of
-    an upgrade path. UNREACHED: a task cannot reach the cluster or a host. PREPARES: hosts get ready for the first node.
+    PREPARES: the hosts are being prepared before the first node.
+    UNREACHED: the task cannot reach the cluster or a host.
+    STOPPED: the task ended early and cannot be retried.
+    PATH_WAITS, PATH_BLOCKED: before or between the tasks of an upgrade path.
     """
 
     NONE = auto()
@@ -64,7 +68,7 @@ PHASE_WORDS: Mapping[str, str] = {
     Phase.STOPPED: "aborted",
     Phase.DONE: "done",
 }
-"""A task in a list."""
+"""The label of each phase in task lists."""
 
 _WAITS = {
     WaitKind.APPROVAL: Phase.APPROVAL,
@@ -86,7 +90,7 @@ def phase_of(task: Task) -> Phase:
 
 
 def _running(task: Task) -> Phase:
-    if task.aborting:  # it ends only once a person has brought their node back
+    if task.aborting:  # an abort must wait until the operator has restarted a manually stopped node
         return Phase.BY_HAND if task.waits is not None and task.waits.kind is WaitKind.HOST else Phase.ENDS
     if task.paused and task.at_rest:
         return Phase.PAUSED
@@ -98,7 +102,7 @@ def _running(task: Task) -> Phase:
 
 
 def away_nodes(task: Task) -> dict[str, Absence]:
-    """Return the nodes that the task has not brought back into the cluster yet, also after it has failed."""
+    """Return the nodes that have not rejoined the cluster yet, with the reason, even if the task has failed."""
     if task.status is TaskStatus.SUCCESS:
         return {}
     repaired = {node.name for node in task.plan.nodes if node.repair}

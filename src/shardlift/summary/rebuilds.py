@@ -1,4 +1,4 @@
-"""What an operator must know before confirming an index rebuild."""
+"""Warnings to show before an operator confirms an index rebuild."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""How one cluster stands now. Every summary is made from this."""
+"""The current state of a cluster, from which every summary is built."""
 
 from __future__ import annotations
 
@@ -35,13 +35,13 @@ from shardlift.summary.failure import first_failure
 from shardlift.summary.phase import Absence, Phase, away_nodes, phase_of
 from shardlift.watching.monitor import Reading
 
-_ELECTION = timedelta(seconds=30)  # while a node is away, a cluster may be without a master for a moment
+_ELECTION = timedelta(seconds=30)  # a cluster may briefly have no master while a node is stopped
 _NEWS = timedelta(days=1)
 _TURNS = (SubStep.NODE_SHUTDOWN, SubStep.CLUSTER_REJOIN)
 
 
 class Trouble(Enum):
-    """What is wrong with the cluster itself."""
+    """A problem with the cluster itself, as opposed to its task."""
 
     SILENT = auto()
     RED = auto()
@@ -61,13 +61,18 @@ _STATES = {
 
 @dataclass(frozen=True)
 class Standing:
-    """`task`: the cluster's newest one, or one that is `superseded`. `target`: its release, None if that is unknown.
+    """A cluster with its latest reading, task and upgrade path.
 
-    `path`: the upgrade path that runs, or that of the task. `newer`: the newest release that one upgrade leads to.
-    `units`: the unit of each node, if Shardlift has found them on the hosts. `reference`: the short name of `target`,
-    if a command would find the same image by it; only for a task that was ended early. `undone_by`: the newest rollback
-    or rejection of the task. `undone`: the upgrade that the task undoes. Lists of clusters have neither.
-    `unattended`: no process is running its unfinished work. `snapshots`: only read while a canary is waiting.
+    `task`: the cluster's latest task, or an older one if `superseded` is set.
+    `target`: the task's release, or None if unknown.
+    `path`: the running upgrade path, or the one that the task belongs to.
+    `newer`: the latest release within one upgrade.
+    `units`: each node's systemd unit, if found on the hosts.
+    `reference`: the short name of `target`, if it resolves to the same image. Only set if the task ended early.
+    `undone_by`: the task's latest rollback or rejection. Not loaded for cluster lists.
+    `undone`: the upgrade that the task undoes. Not loaded for cluster lists.
+    `unattended`: no process is running the unfinished work.
+    `snapshots`: only loaded while a canary is waiting.
     """
 
     cluster: Cluster
@@ -104,7 +109,7 @@ class Standing:
 
     @property
     def opens_at(self) -> datetime | None:
-        """Return when the task's closed maintenance window opens, also before a runner has looked at a new task."""
+        """The next opening of the task's closed maintenance window, even before a runner has picked up the task."""
         task = self.task
         if task is None or task.hold_until is not None or open_at(task.policy.windows, self.now):
             return task.hold_until if task else None
@@ -121,7 +126,7 @@ class Standing:
             return Trouble.RED
         if self.down:
             return Trouble.DOWN
-        asks = _STATES.get(self.phase) is State.NEEDS_OPERATOR  # its question stays; its facts name the disk
+        asks = _STATES.get(self.phase) is State.NEEDS_OPERATOR  # the wait takes priority; the facts report the disk
         return Trouble.FLOODED if seen.flooded and not asks else None
 
     @cached_property
@@ -138,7 +143,7 @@ class Standing:
 
     @property
     def urgency(self) -> int:
-        """Return its place in a list: the lower, the earlier. A cluster in trouble comes before a failed task."""
+        """The sort key for cluster lists, lowest first. A cluster problem sorts before a failed task."""
         return 2 * list(State).index(self.state) + (self.trouble is None)
 
     @property
@@ -147,7 +152,7 @@ class Standing:
 
     @property
     def needs_runner(self) -> bool:
-        """Return whether it has work that only a running process can advance. A queued cluster waits for another."""
+        """Whether the cluster has work that needs a running process. False while it is queued behind another."""
         if self.phase in {Phase.PATH_WAITS, Phase.PATH_BLOCKED}:
             waits = self.path.waits if self.path else None
             return waits is None or waits.kind is not WaitKind.QUEUE
@@ -155,48 +160,47 @@ class Standing:
 
     @property
     def is_interrupted(self) -> bool:
-        """Return whether the missing process is the main problem. It is not while only a decision is missing."""
+        """Whether the main problem is that no process runs the task. False if only a decision is pending."""
         decides = self.phase in {Phase.APPROVAL, Phase.PAUSED, Phase.PATH_BLOCKED}
         return self.unattended and (not decides or bool(self.stranded))
 
     @cached_property
     def stranded(self) -> tuple[str, ...]:
-        """Return the nodes that the task has stopped, if no process is there to start them."""
+        """The nodes that the task has stopped, if no process is running to restart them."""
         task = self.task
         if not self.unattended or task is None:
             return ()
         away = [name for name in task.total if name in self.away]
-        if self.seen.health is None:  # only the journal can tell
+        if self.seen.health is None:  # rely on the journal alone
             return tuple(name for name in away if away_nodes(task).get(name) not in {Absence.DUE, Absence.JOINING})
         members = {node.name for node in self.seen.nodes}
         return tuple(name for name in away if name not in members)
 
     @cached_property
     def in_downtime(self) -> bool:
-        """Return whether its task has it down on purpose. Then nobody has asked it."""
+        """Whether the cluster is down for a full-cluster restart, during which it is not queried."""
         return in_downtime(self.task)
 
     @property
     def serves_without_data(self) -> bool:
-        """Return whether the task waits because a node has formed a new, empty cluster."""
+        """Whether the task is waiting because a node has formed a new, empty cluster."""
         waits = self.task.waits if self.task else None
         return waits is not None and WITHOUT_DATA in waits.evidence
 
     @property
     def has_returned(self) -> bool:
-        """Return whether its upgrade has failed and rolled back by itself, so lately that a list must say it."""
+        """Whether a failed upgrade was rolled back automatically within the last day."""
         task = self.task
         ended = task.ended_at if task is not None and task.plan.automatic and self.phase is Phase.DONE else None
         return ended is not None and self.now - ended < _NEWS
 
     @property
     def is_mixed(self) -> bool:
-        """Return whether its nodes run different releases."""
         return len({node.release for node in self.seen.nodes}) > 1
 
     @cached_property
     def away(self) -> frozenset[str]:
-        """Return the nodes that a running task has stopped, or is going to repair."""
+        """The nodes that the running task has stopped or is going to repair."""
         task = self.task
         if task is None or task.status is not TaskStatus.RUNNING:
             return frozenset()
@@ -204,30 +208,30 @@ class Standing:
 
     @property
     def _rolls_back(self) -> bool:
-        """Return whether a rollback runs. It is the remedy for whatever the upgrade has left."""
+        """Whether a rollback is running, which already addresses any problem that the upgrade left."""
         task = self.task
         return task is not None and task.kind is TaskKind.ROLLING_BACK and task.status is TaskStatus.RUNNING
 
     @cached_property
     def down(self) -> tuple[str, ...]:
-        """Return the nodes that the cluster misses, although no task has them in work."""
+        """The nodes that are missing from the cluster although no task is working on them."""
         if self.seen.health is None or self.phase is Phase.INCOMPLETE:
             return ()
         there = {node.name for node in self.seen.nodes}
         missing = (node.name for node in self.cluster.nodes if node.name not in there and node.name not in self.away)
         if self.superseded and self.cluster.busy_with is not None:
-            return ()  # the standing of the newer task says which are away
+            return ()  # only the newer task knows which nodes it has stopped
         return tuple(name for name in missing if not self._is_back_since_reading(name))
 
     @property
     def unit(self) -> str | None:
-        """Return the unit of the nodes that are down. None if it is unknown, or if they have different ones."""
+        """The systemd unit of the nodes that are down, or None if it is unknown or differs between them."""
         found = {unit for name, unit in self.units.items() if name in self.down or not self.down}
         return _only(found or set(map(unit_of, self.seen.nodes or self.seen.earlier)))
 
     @property
     def config(self) -> str | None:
-        """Return the folder with the files of each node. None if it is unknown, or if they have different ones."""
+        """The nodes' configuration directory, or None if it is unknown or differs between them."""
         return _only(set(map(config_of, self.seen.nodes or self.seen.earlier)))
 
     def _is_back_since_reading(self, node: str) -> bool:
@@ -244,12 +248,12 @@ class Standing:
 
     @cached_property
     def failure(self) -> StepRow | None:
-        """Return the sub-step that has failed."""
+        """The task's first failed sub-step, if any."""
         return first_failure(self.task)
 
     @cached_property
     def done(self) -> tuple[str, ...]:
-        """Return the nodes on which no work is left. The journal ends the last one only with the task."""
+        """The nodes with no work left, including the last one, which the journal completes only with the task."""
         if self.task is None:
             return ()
         if self.task.status is TaskStatus.SUCCESS:
@@ -258,7 +262,7 @@ class Standing:
 
 
 def last_turn(task: Task) -> datetime:
-    """Return when the task last changed which nodes are in the cluster. A reading from before is out of date."""
+    """Return when the task last changed the cluster's membership. Any earlier reading is stale."""
     ends = (row.end for row in task.steps if row.order in _TURNS)
     approval = (row.begin for row in task.steps if row.order == SubStep.CLUSTER_REJOIN)
     return max(at for at in (task.created_at, task.ended_at, *ends, *approval) if at is not None)

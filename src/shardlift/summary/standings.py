@@ -1,4 +1,4 @@
-"""Reads how clusters stand: from the database, and from the clusters themselves."""
+"""Loading of cluster states from the database and from the clusters themselves."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ _SNAPSHOTS_PATIENCE_S = 8.0  # a command without a server has no earlier result 
 
 @dataclass(frozen=True, slots=True)
 class Survey:
-    """What takes longer to read, so it may be a minute old. `copies`: by node."""
+    """Cluster details that are slow to fetch, and so can be up to a minute old. `copies` is counted per node."""
 
     copies: Mapping[str, int]
     settings: ClusterSettings
@@ -48,16 +48,19 @@ class Survey:
 
 
 async def of_all(service: Service, project_id: str | None) -> list[Standing]:
-    """Return all clusters of the project, without the time series of their tasks."""
+    """Load the states of all clusters in a project, without their tasks' time series."""
     return await of_clusters(service, (await service.clusters(project_id)).items)
 
 
 async def of_clusters(service: Service, clusters: Sequence[Cluster], fresh_s: float = OLD_S / 2) -> list[Standing]:
-    """Ask all these clusters at once, unless a reading is younger than `fresh_s`. A silent one is not known yet."""
+    """Load the states of several clusters in parallel, reusing readings newer than `fresh_s`.
+
+    A cluster that has not responded yet has an unknown state.
+    """
     tasks = await service.newest_tasks([one.id for one in clusters], brief=True)
     paths, releases = await service.upgrade_paths.running(), _Releases(service)
     await asyncio.gather(*(_ask(service, one, tasks.get(one.id), fresh_s) for one in clusters))
-    # Only now: while the process is busy with many clusters, the answers of the first ones can be late.
+    # Build the states only now, because with many clusters, even the first responses can arrive late.
     found = [_standing(service, releases, one, tasks.get(one.id), tasks.get(one.id)) for one in clusters]
     found = [replace(one, path=paths[one.cluster.id]) if one.cluster.id in paths else one for one in found]
     return [await _with_attendance(service, one) for one in found]
@@ -75,7 +78,7 @@ async def _with_attendance(service: Service, standing: Standing) -> Standing:
 async def of_cluster(
     service: Service, cluster: Cluster, task: Task | None = None, fresh_s: float = FRESH_S
 ) -> Standing:
-    """Return the cluster with this task, or else with its newest one."""
+    """Load a cluster's state for the given task, or by default for its latest one."""
     newest = (await service.newest_tasks([cluster.id])).get(cluster.id)
     superseded = task is not None and newest is not None and task.id != newest.id
     paths = await service.upgrade_paths.of_cluster(cluster)
@@ -93,13 +96,13 @@ async def of_cluster(
         same = image_of(service, cluster, target.reference) == target
         found = replace(found, reference=target.reference if same else "")
     if found.trouble is not None:
-        with suppress(ShardliftError):  # without the key, the summary says that the cluster cannot be asked
+        with suppress(ShardliftError):  # without the key, the summary reports that the cluster cannot be queried
             found = replace(found, units=service.adoption.units(cluster))
     return found if task is None else replace(found, series=await series_of(service.store.database, task.id))
 
 
 async def with_way_back(service: Service, standing: Standing) -> Standing:
-    """Return it with the task that undoes its upgrade, or with the upgrade that its task undoes."""
+    """Add the task that undoes the state's upgrade, or the upgrade that the state's task undoes."""
     task = standing.task
     if task is None:
         return standing
@@ -113,7 +116,7 @@ async def with_way_back(service: Service, standing: Standing) -> Standing:
 
 
 async def _ask(service: Service, cluster: Cluster, task: Task | None, fresh_s: float) -> None:
-    """Read the cluster, unless a reading is younger than `fresh_s` and than the task's last stop or start of a node."""
+    """Query the cluster if its reading is older than `fresh_s` or predates the task's last node stop or start."""
     if cluster.status is ClusterStatus.AVAILABLE and not in_downtime(task):
         if task is not None:
             fresh_s = min(fresh_s, (service.clock.now() - last_turn(task)).total_seconds())
@@ -132,15 +135,15 @@ def _standing(
 
 
 def _is_past(seen: Reading, task: Task) -> bool:
-    """Return whether a downtime has made the reading worthless: it is from before its end."""
+    """Return whether a reading is stale because it predates the end of a full-cluster restart."""
     if in_downtime(task):
         return True
-    ended = task.ended_at if task.plan.downtime else None  # it has failed, or has come without its rows
+    ended = task.ended_at if task.plan.downtime else None  # the task failed, or was loaded without its sub-steps
     return (back := back_at(task) or ended) is not None and seen.at < back
 
 
 class _Releases:
-    """The catalogue, for one answer."""
+    """Image catalog lookups, cached for one request."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
@@ -152,7 +155,7 @@ class _Releases:
         return self._by_id.get(image_id) or image_of(self._service, cluster, image_id)
 
     def newer(self, cluster: Cluster) -> Image | None:
-        """Return the newest release of the cluster's engine that one upgrade leads to."""
+        """Return the latest release of the cluster's engine that a single upgrade can reach."""
         key = cluster.engine, cluster.version, cluster.image_id, frozenset(node.image_id for node in cluster.nodes)
         if key not in self._newer:
             found = (*targets(cluster, "cross", self._images), *targets(cluster, "same", self._images))
@@ -167,7 +170,7 @@ def image_of(service: Service, cluster: Cluster, image_id: str) -> Image | None:
 
 
 async def elected(service: Service, standing: Standing) -> str | None:
-    """Return the name of the elected master. None while there is none, or while nobody knows."""
+    """Return the name of the elected master, or None if there is none or it is unknown."""
 
     async def ask(_last: str | None) -> str | None:
         async with service.backend.engine(standing.cluster) as engine:
@@ -179,7 +182,7 @@ async def elected(service: Service, standing: Standing) -> str | None:
 
 
 async def survey(service: Service, standing: Standing, patience_s: float = PATIENCE_S) -> Survey | None:
-    """Return what takes longer to read. None while the cluster does not answer."""
+    """Fetch a cluster's shard counts, settings and snapshots through a cache. None while it is unreachable."""
 
     async def ask(_last: Survey | None) -> Survey:
         async with service.backend.engine(standing.cluster) as engine:
@@ -194,7 +197,7 @@ async def survey(service: Service, standing: Standing, patience_s: float = PATIE
 
 
 def releases_for(service: Service, cluster: Cluster) -> list[tuple[Image, int]]:
-    """Return each release that the cluster can go to, and in how many steps. The newest of its own engine is first."""
+    """Return each possible upgrade target with its number of hops, the cluster's own engine and newest first."""
     images, start = service.backend.images(), (cluster.engine, cluster.version)
     near = {image.id for image in service.possible_targets(cluster)}
     found: dict[str, tuple[Image, int]] = {}

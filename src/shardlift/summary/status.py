@@ -1,4 +1,4 @@
-"""What proves a summary: health, clients and task in one line each, and what each node does now."""
+"""The details behind a summary: one line each for health, clients and task, and the status of each node."""
 
 from __future__ import annotations
 
@@ -20,7 +20,10 @@ from shardlift.text.readable import main_roles
 
 @dataclass(frozen=True, slots=True)
 class NodeLine:
-    """`now`: what differs from a node that simply runs. `state`: None unless it is in work, or needs a person."""
+    """One row of a cluster's node table.
+
+    `now` describes anything beyond normal operation. `state` is None unless the node is in progress or needs attention.
+    """
 
     name: str
     zone: str
@@ -34,7 +37,7 @@ class NodeLine:
 
 
 def facts(standing: Standing, records: Sequence[AuditRecord], *, of_task: bool) -> Iterator[Fact]:
-    """Yield those that are known. `of_task`: also name a task that has ended."""
+    """Yield the known status facts of a cluster. With `of_task`, include the task even if it has ended."""
     seen, task = standing.seen, standing.task
     if (health := seen.health) is not None:
         numbers = (
@@ -71,7 +74,7 @@ def facts(standing: Standing, records: Sequence[AuditRecord], *, of_task: bool) 
     if (path := standing.path) is not None and len(path.hops) > 1:
         step = (path.number_of(task.id) if task else None) or path.begun
         yield Fact("path", f"hop {step} of {len(path.hops)}" if step else count(len(path.hops), "hop"))
-    told = standing.is_idle and standing.trouble is None and not of_task  # by the summary
+    told = standing.is_idle and standing.trouble is None and not of_task
     if not told and (kept := kept_fact(standing)) is not None:
         yield kept
 
@@ -80,7 +83,7 @@ _NO_TASK = frozenset({Phase.INCOMPLETE, Phase.PATH_WAITS, Phase.PATH_BLOCKED})
 
 
 def node_lines(standing: Standing, elected: str | None) -> list[NodeLine]:
-    """Return the cluster's nodes in their order, and then other members, such as a spare node."""
+    """Return a row for each registered node in order, followed by other members such as a spare node."""
     members, known = {one.name: one for one in standing.seen.nodes}, {one.name: one for one in standing.cluster.nodes}
     task = None if standing.is_idle or standing.phase in _NO_TASK else standing.task
     work, lines = {} if task is None else _work(standing, task), []
@@ -111,7 +114,7 @@ def node_lines(standing: Standing, elected: str | None) -> list[NodeLine]:
 
 
 def _work(standing: Standing, task: Task) -> dict[str, tuple[State | None, str]]:
-    """Return what the task does with each node. Those whose turn comes later are not there."""
+    """Return the state and activity of each finished, current and next node of a task."""
     found: dict[str, tuple[State | None, str]] = dict.fromkeys(standing.done, (None, "done"))
     leaving = {row.node: (gone, left) for row, gone, left in evacuations(task) if row.status is StepStatus.RUNNING}
     canaries = {node.name for node in task.plan.nodes if node.canary and not task.approved}

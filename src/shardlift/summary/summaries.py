@@ -1,4 +1,4 @@
-"""Chooses the summary of a cluster or a task, and reads what it needs besides the standing."""
+"""Entry points that select the right summary for a cluster, task or check, and load any extra data for it."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ _RECORDS_MAX = 200
 
 
 async def of_cluster(service: Service, standing: Standing, *more: Fact, may_act: bool, may_rebuild: bool) -> Summary:
-    """Return the summary of the work on a cluster, or else of the cluster. `more`: facts for one that is well."""
+    """Summarize a cluster's active work, or else the cluster itself. `more` are extra facts for a healthy cluster."""
     if not standing.is_idle:
         return await of_work(service, standing, may_act=may_act, may_rebuild=may_rebuild)
     summary = idle_summary(standing, *more) if standing.trouble is None else trouble_summary(standing, may_act=may_act)
@@ -47,7 +47,7 @@ async def of_work(
     may_rebuild: bool = False,
     records: Sequence[AuditRecord] | None = None,
 ) -> Summary:
-    """Return the summary of a task or a path. The cluster's trouble comes first, unless the task explains it."""
+    """Summarize a task or upgrade path. A cluster problem takes priority, unless the task explains it."""
     summary = await _of_work(service, standing, records, may_act=may_act, may_rebuild=may_rebuild)
     if standing.is_interrupted:
         summary = summarize_unattended(standing, summary.actions)
@@ -91,7 +91,7 @@ async def _of_work(
 
 
 async def of_task_alone(service: Service, cluster: Cluster, task: Task) -> Summary:
-    """Return the summary of a task without asking its cluster."""
+    """Summarize a task without querying its cluster."""
     now = service.clock.now()
     standing = Standing(cluster, Reading(now), now, task, image_of(service, cluster, task.image_id))
     return await of_work(service, await with_way_back(service, standing), may_act=True)
@@ -100,7 +100,7 @@ async def of_task_alone(service: Service, cluster: Cluster, task: Task) -> Summa
 async def of_upgrade_check(
     service: Service, cluster: Cluster, hops: Sequence[CheckReport], *, snapshot: bool = False, named: bool = True
 ) -> Summary:
-    """Return the verdict on an upgrade, from the check of each hop. `upgrade_verdict` explains the options."""
+    """Summarize the checks of an upgrade's hops. See `upgrade_verdict` for the options."""
     goal, causes = service.backend.target(cluster, hops[-1].image_id), {}
     if hops[0].plan is not None and any(node.repair for node in hops[0].plan.nodes):
         last = (await service.newest_tasks([cluster.id])).get(cluster.id)
@@ -113,19 +113,19 @@ async def of_upgrade_check(
 
 
 async def of_move_check(service: Service, cluster: Cluster, request: Move, report: CheckReport) -> Summary:
-    """Return the verdict on a restart, a replacement or a change of zones."""
+    """Summarize the check of a restart, replacement or zone change."""
     needs = costs(cluster, [report], await usual_node_s(service.store, cluster))
     return move_verdict(cluster, request, report, service.clock.now(), needs)
 
 
 async def records_of(service: Service, task: Task) -> list[AuditRecord]:
-    """Return what people have done to the task, the newest first."""
+    """Return a task's audit records, newest first."""
     rows = (await service.audit.list(task.project_id, limit=_RECORDS_MAX, task_id=task.id)).items
     return [AuditRecord(row.at, actor(row), row.action, row.outcome == ACCEPTED) for row in rows]
 
 
 async def old_indices(service: Service, standing: Standing) -> ReindexPlan | None:
-    """Return the indices that hold up the next hop of the path."""
+    """Return the rebuild plan for the old indices that block the upgrade path's next hop, if any."""
     path, cluster = standing.path, standing.cluster
     if path is None or not too_old(standing):
         return None

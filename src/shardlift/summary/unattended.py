@@ -1,4 +1,4 @@
-"""The summary of unfinished work that no process is running. It never describes that work as in progress."""
+"""Summaries of unfinished work that no process is running. They never describe that work as in progress."""
 
 from __future__ import annotations
 
@@ -20,14 +20,14 @@ _TROUBLES = {
 
 
 def describe_unattended(standing: Standing) -> tuple[str, str]:
-    """Return the noun for its work, and which nodes are down. The second is empty if none is."""
+    """Return the kind of unfinished work, and a phrase that lists the nodes that are down, if any."""
     task, down = standing.task, (*standing.stranded, *standing.down)
     noun = NOUNS[task.kind] if task is not None and task.status is TaskStatus.RUNNING else "upgrade"
     return noun, text("{} down", some_are(down)) if down else ""
 
 
 def summarize_unattended(standing: Standing, actions: Iterable[Action] = ()) -> Summary:
-    """`actions`: those of the task. Continuing it replaces the main one."""
+    """Summarize work that no process is running. A step to continue it replaces the main one of its `actions`."""
     noun, down = describe_unattended(standing)
     name, task, path = standing.cluster.name, standing.task, standing.path
     said = text("No process is running the {} of {}{}", noun, name, down and text(", and {}", down))

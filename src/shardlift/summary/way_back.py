@@ -1,4 +1,4 @@
-"""What a check says about the way back, stage by stage: a rejection or a rollback, and then a snapshot."""
+"""The recovery options that a check reports for each stage: rejection or rollback, and then a snapshot restore."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _PRICE = "into a new cluster; later writes are lost"
 
 
 def way_back(cluster: Cluster, hops: Sequence[CheckReport], now: datetime, *, snapshot: bool) -> tuple[Fact, ...]:
-    """Return a fact for each stage of an upgrade. `snapshot`: Shardlift takes one first."""
+    """Return the recovery option for each stage of an upgrade. `snapshot` means that Shardlift takes one first."""
     first, saved = _first(cluster, hops), hops[0].snapshots
     if first is None:
         return (from_snapshot(saved, now, snapshot=snapshot),)
@@ -48,7 +48,7 @@ def _first(cluster: Cluster, hops: Sequence[CheckReport]) -> Fact | None:
 def from_snapshot(
     saved: LastSnapshots | None, now: datetime, *, snapshot: bool = False, label: str = _WAY_BACK
 ) -> Fact:
-    """Return from what the cluster could be restored. `snapshot`: Shardlift takes one first."""
+    """Describe whether the cluster could be restored from a snapshot. `snapshot` means that one is taken first."""
     if snapshot:
         return Fact(label, "A new snapshot", f"Restore it {_PRICE}")
     if saved is None or saved.missing is None:
@@ -83,7 +83,7 @@ def describe_snapshot_gap(saved: LastSnapshots | None) -> str:
 
 
 def describe_point_of_no_return(saved: LastSnapshots | None, now: datetime) -> str:
-    """Return what approving a canary means, with the age of the snapshot that would be left to restore."""
+    """Warn that approving a canary is irreversible, and give the age of the last usable snapshot."""
     final = "Approval cannot be undone: afterwards, only a snapshot restores the old version."
     if gap := describe_snapshot_gap(saved):
         return text("{} {}.", final, gap)

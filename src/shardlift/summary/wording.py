@@ -1,4 +1,4 @@
-"""Parts of sentences: times, sizes, releases, and the names of nodes."""
+"""Building blocks for summary sentences: times, sizes, releases and node names."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ class NodeName:
 
 @dataclass(frozen=True, slots=True)
 class Message:
-    """A message of Shardlift, with commands between backticks."""
+    """A message in which backticks mark commands."""
 
     words: str
 
@@ -45,7 +45,7 @@ class Quantity:
 
 @dataclass(frozen=True, slots=True)
 class Time:
-    """`form`: `clock`, `day` or `date`. `utc`: the time in that form."""
+    """A timestamp in a sentence. `form` is "clock", "day" or "date", and `utc` is the UTC time in that form."""
 
     at: datetime
     form: str
@@ -60,9 +60,9 @@ Part = str | NodeName | Message | Quantity | Time
 
 
 class Text(str):
-    """Plain, printable text that remembers its parts, so that the page can show a time in the reader's zone.
+    """A printable string that retains its typed parts, so that the web UI can show times in the user's time zone.
 
-    Join texts with `text` and `joined`: an f-string keeps the words, but forgets the parts.
+    Combine instances with `text` and `joined`. An f-string keeps the characters but loses the parts.
     """
 
     __slots__ = ("parts",)
@@ -75,13 +75,13 @@ class Text(str):
 
 
 def text(template: str, *values: object) -> Text:
-    """Return the template with a value for each `{}`."""
+    """Substitute a value for each `{}` in the template, preserving the values' typed parts."""
     pieces = zip_longest(template.split("{}"), values, fillvalue="")
     return Text(*(part for pair in pieces for one in pair for part in _parts(one)))
 
 
 def joined(values: Iterable[object], between: str = " ") -> Text:
-    """Return the values that are not empty, one after the other."""
+    """Join the non-empty values with a separator, preserving their typed parts."""
     return Text(*[part for one in values if one for part in (between, *_parts(one))][1:])
 
 
@@ -94,13 +94,13 @@ def message(words: str) -> Text:
 
 
 def sentence(words: str) -> str:
-    """Return a message with a capital letter and a full stop. A name at its beginning stays as it is."""
+    """Capitalize a message and end it with a period. A leading name keeps its case."""
     first = words.partition(" ")[0]
     return f"{words[:1].upper() if first.isalpha() else words[:1]}{words[1:]}".rstrip(".") + "."
 
 
 def cut(cause: str) -> str:
-    """Return the beginning of a long cause. The log has the rest."""
+    """Truncate a long failure cause, preferably at a word boundary. The log has the full text."""
     words = cause[: _CAUSE_MAX + 1].rpartition(" ")[0]
     return (
         cause if len(cause) <= _CAUSE_MAX else f"{words if len(words) > _CAUSE_MAX / 2 else cause[:_CAUSE_MAX]} [...]"
@@ -112,12 +112,12 @@ def release(engine: EngineKind, version: object) -> str:
 
 
 def count(number: int, one: str, many: str = "") -> str:
-    """Return `1 copy is` or `2 copies are`. Without `many`, the plural has an s."""
+    """Format a count with its noun, such as "1 copy is" or "2 copies are". The plural defaults to adding an s."""
     return f"{number:,} {one if number == 1 else many or f'{one}s'}"
 
 
 def quantity(words: str) -> Text:
-    """Return a number with its unit."""
+    """Mark a string as a number with a unit."""
     return Text(Quantity(words))
 
 
@@ -126,7 +126,7 @@ def size(size_bytes: float) -> Text:
 
 
 def part_of(part_bytes: float, whole_bytes: float) -> Text:
-    """Return `10.9 of 97.7 GiB`."""
+    """Format a partial and a total size, such as "10.9 of 97.7 GiB"."""
     part, whole = readable.size(part_bytes), readable.size(whole_bytes)
     return text("{} of {}", quantity(part.removesuffix(f" {whole.partition(' ')[2]}")), quantity(whole))
 
@@ -140,7 +140,7 @@ def ms(value: float) -> Text:
 
 
 def roughly(seconds: float) -> Text:
-    """Return `7 minutes`, `3 hours` or `2 days`: at least a minute."""
+    """Round a duration to one unit, such as "7 minutes", "3 hours" or "2 days". The minimum is one minute."""
     unit_s, unit = next(
         (unit_s, unit)
         for least_s, unit_s, unit in ((2 * _DAY_S, _DAY_S, "day"), (1.5 * _HOUR_S, _HOUR_S, "hour"), (0, 60, "minute"))
@@ -150,7 +150,7 @@ def roughly(seconds: float) -> Text:
 
 
 def between(low_s: float, high_s: float) -> Text:
-    """Return `3 to 12 minutes`, or `40 minutes to 3 hours`."""
+    """Format a range of durations, such as "3 to 12 minutes" or "40 minutes to 3 hours"."""
     low, high = roughly(low_s), roughly(high_s)
     number, _, unit = low.partition(" ")
     return text("{} to {}", number if unit in high else low, high)
@@ -161,7 +161,10 @@ def about(seconds: float) -> Text:
 
 
 def when(at: datetime, now: datetime, *, dated: bool = False) -> Text:
-    """Return `02:08`, `Saturday at 01:00` or `12 Nov 2026 01:00`, each with ` UTC`. `dated`: always the last form."""
+    """Format a UTC time as "02:08", "Saturday at 01:00" or "12 Nov 2026 01:00", depending on its distance from now.
+
+    `dated` forces the last form. Each form is followed by "UTC".
+    """
     away_s, utc = math.inf if dated else abs((at - now).total_seconds()), at.astimezone(UTC)
     form, words = "date", f"{utc.day} {utc:%b %Y %H:%M}"
     if away_s < _DAY_S / 2:
@@ -172,17 +175,17 @@ def when(at: datetime, now: datetime, *, dated: bool = False) -> Text:
 
 
 def at_time(at: datetime, now: datetime) -> Text:
-    """Return `at 02:08` or `on Saturday at 01:00`."""
+    """Format a time with its preposition, such as "at 02:08" or "on Saturday at 01:00"."""
     return text("{} {}", "at" if abs((at - now).total_seconds()) < _DAY_S / 2 else "on", when(at, now))
 
 
 def named(node: str) -> Text:
-    """Return the name of a node, which the page does not break at its hyphens."""
+    """Mark a string as a node name, so that the web UI does not wrap it at hyphens."""
     return Text(NodeName(node))
 
 
 def some(nodes: Sequence[str]) -> Text:
-    """Return `a`, `a and b`, or `a, b, c and 4 more`."""
+    """Format node names as "a", "a and b", or "a, b, c and 4 more"."""
     shown = [named(node) for node in nodes[:_NAMES_MAX]]
     if len(nodes) > _NAMES_MAX:
         shown.append(text("{} more", len(nodes) - _NAMES_MAX))
@@ -190,5 +193,5 @@ def some(nodes: Sequence[str]) -> Text:
 
 
 def some_are(nodes: Sequence[str]) -> Text:
-    """Return `a is`, or `a and b are`."""
+    """Format node names with the matching verb, as in "a is" or "a and b are"."""
     return text("{} {}", some(nodes), "is" if len(nodes) == 1 else "are")

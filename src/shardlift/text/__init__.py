@@ -1,1 +1,1 @@
-"""Text for people: names that are safe to print, numbers and times, and log lines."""
+"""Text utilities: escaping of names, human-readable numbers and times, and log handling."""

@@ -1,7 +1,7 @@
-"""Finds why a process failed to start, from how it exited and from what it printed. Pure.
+"""Pure functions that find why a process failed to start, from its exit status and output.
 
-The position of a line and the structure of the output decide, so a message that nobody has seen before is found too.
-The patterns of wordings only remove noise.
+The cause is chosen by line position and output structure, so unknown messages are found too. Patterns that match
+specific wording only remove noise.
 """
 
 from __future__ import annotations
@@ -16,22 +16,22 @@ from shardlift.text.log_secrets import mask_passwords
 from shardlift.text.printed import printable
 
 _LENGTH_MAX, _LINE_MAX, _PLAIN_LINES = 400, 2000, 3
-_SHELL_SIGNAL = 128  # a shell, a launcher and Docker report a signal as this plus its number
+_SHELL_SIGNAL = 128  # shells, launchers and Docker report a signal as 128 plus its number
 _SIGNALS = {int(one): one.name for one in signal.Signals}
-# What the JVM and the launchers print before every start, or after every failure.
+# Boilerplate that the JVM and the launchers print on every start or failure.
 _NOISE = re.compile(
     r"(?i)warning:|[\w -]{1,40} VM warning: (?:Option|Ignoring)|NOTE: Picked up|Picked up \w{1,40}:|SLF4J"
     r"|Error: Could not create the Java|Error: A fatal exception|For complete error details|See logs for more"
     r"|ERROR: \w{1,20} (?:did not exit normally|died while starting|exited unexpectedly)|(?:output|error):$"
     r"|(?:Exception in thread \S{1,40} )?\w{3} \d\d, \d{4} [\d:]{7,8} [AP]M "
-    # tini if it is not process 1, and the entry scripts of the vendors' images
+    # tini when it is not PID 1, and the entrypoint scripts of the vendors' images
     r"|\[WARN  tini |Zombie processes will not be|To fix the problem, use the -s option"
     r"|Killing (?:opensearch|performance analyzer) process|Performance analyzer exited with code"
 )
 _EXCEPTION = re.compile(
     r'(?:Exception in thread "[^"]{0,200}" )?((?:[\w$]{1,80}\.){1,20}[\w$]{1,80}(?:: .*|$)|\w{1,80}Exception\[.*)'
 )
-_BRACKETED = re.compile(r"\w{1,80}Exception\[(.*)\];?$")  # how the engines' own exceptions print themselves
+_BRACKETED = re.compile(r"\w{1,80}Exception\[(.*)\];?$")  # the format of the engines' own exceptions
 _CLASS = re.compile(r"(?:[\w$]{1,80}\.){1,20}[\w$]{1,80}(?:: |$)")
 _PROBLEM = re.compile(r"(?i)error|fatal|fail|could not|cannot|unable|invalid|unrecognized|denied|no such|not found")
 _OPTION = re.compile(r"Unrecognized VM option '([\w+-]+)")
@@ -39,7 +39,7 @@ _OPTION = re.compile(r"Unrecognized VM option '([\w+-]+)")
 
 @dataclass(frozen=True, slots=True)
 class Exit:
-    """How a process ended. `status` is as a shell reports it, and None if it is unknown."""
+    """The exit status of a process. `status` follows shell conventions, and is None if unknown."""
 
     status: int | None = None
     out_of_memory: bool = False
@@ -54,10 +54,10 @@ class Exit:
 
 
 def explain_exit(ended: Exit, *outputs: Sequence[str]) -> str:
-    """Return why the process ended, or an empty text if nothing is known.
+    """Return why a process exited, or an empty string if that is unknown.
 
-    `outputs` must be of this start only. The first one with a cause counts. A kill outranks them, because a healthy
-    start logs errors too.
+    `outputs` must cover only the current start, and the first one that contains a cause is used. A kill takes
+    precedence over them, because a healthy start also logs errors.
     """
     if ended.out_of_memory:
         return "the kernel's OOM killer killed the process because it ran out of memory"
@@ -66,7 +66,7 @@ def explain_exit(ended: Exit, *outputs: Sequence[str]) -> str:
     if ended.signal_name:
         guess = ", possibly by the kernel's OOM killer" if ended.signal_name == "SIGKILL" else ""
         return f"the process was killed with {ended.signal_name}{guess}"
-    # If a launcher refers to a log file, an error there outranks the plain lines that it has printed before.
+    # If a launcher points to a log file, an error in that file takes precedence over the launcher's own output.
     first = (find_cause(one, has_exited=not any(line.endswith(".log") for line in one)) for one in outputs)
     if cause := next(filter(None, (*first, *map(find_cause, outputs))), ""):
         return cause
@@ -74,7 +74,7 @@ def explain_exit(ended: Exit, *outputs: Sequence[str]) -> str:
 
 
 def find_cause(log: Sequence[str], *, has_exited: bool = True) -> str:
-    """Return the last error in the log, or an empty text. Plain lines count only just before an exit."""
+    """Return the last error in a log, or an empty string. Unstructured lines count only right before an exit."""
     if crash := _find_crash(log):
         return shorten(crash)
     is_last, plain = has_exited, ""
@@ -91,12 +91,12 @@ def find_cause(log: Sequence[str], *, has_exited: bool = True) -> str:
 
 
 def shorten(cause: str) -> str:
-    """Return text from a log as one short line that is safe to print."""
+    """Reduce log text to one short, printable line with passwords masked."""
     return printable(" ".join(mask_passwords(cause[:_LINE_MAX]).split()))[:_LENGTH_MAX]
 
 
 def refused_option(line: str) -> str:
-    """Return the option of Java that this line of a log refuses, or an empty text."""
+    """Return the JVM option that a log line reports as unrecognized, or an empty string."""
     return found[1] if (found := _OPTION.search(line)) else ""
 
 
@@ -108,16 +108,19 @@ def _find_crash(log: Sequence[str]) -> str:
 
 
 def _remove_noise(lines: Sequence[str]) -> list[str]:
-    """Also remove the excerpt above a caret: a parser quotes a line of a file there, which may hold a password."""
+    """Remove boilerplate lines and mask passwords.
+
+    The line above a caret is also removed, because parsers quote file content there, which may include a password.
+    """
     stripped = [line[:_LINE_MAX].strip() for line in lines]
-    if "output:" in stripped:  # a launcher quotes the JVM that it has tried to start
+    if "output:" in stripped:  # a launcher is quoting the output of the JVM that it tried to start
         stripped = stripped[stripped.index("output:") :]
     pairs = zip(stripped, [*stripped[1:], ""], strict=False)
     return [mask_passwords(line) for line, below in pairs if "^" not in {line, below} and not _NOISE.match(line)]
 
 
 def _describe(entry: Entry, lines: Sequence[str]) -> str:
-    """Return the innermost exception, followed by what the outer ones add. Without any, return the message."""
+    """Return the innermost exception with context from the outer ones, or the message if there is no exception."""
     chain: list[list[str]] = []
     for line in lines:
         if line.startswith(CAUSED_BY):

@@ -1,4 +1,4 @@
-"""Splits the output of an engine or of Dashboards into entries, in the text layout and the JSON layouts. Pure."""
+"""Pure functions that split engine and Dashboards logs into entries, for both text and JSON layouts."""
 
 from __future__ import annotations
 
@@ -60,9 +60,9 @@ def split_entries(log: Sequence[str]) -> list[Entry]:
 
 
 def select_recent(log: Sequence[str], period_s: float) -> list[str]:
-    """Return the lines of the records that are at most this much older than the last one.
+    """Return the lines logged within `period_s` seconds of the last record.
 
-    Measured from the last record, the period does not depend on the time zone of the log.
+    Measuring from the last record makes the result independent of the log's time zone.
     """
     lines = list(_join_json(log))
     times = [(at, time_s) for at, line in enumerate(lines) if (time_s := _read_time(line)) is not None]
@@ -79,7 +79,7 @@ def _read_time(line: str) -> float | None:
 
 
 def _continues(entry: Entry, line: str, following: str, *, after_frame: bool) -> bool:
-    """Return whether a plain line belongs to the entry. A record below ERROR owns nothing but its exception."""
+    """Return whether a plain line continues the entry. Below ERROR level, only an exception continues a record."""
     if line.startswith(CAUSED_BY):
         return True
     if after_frame:
@@ -90,7 +90,7 @@ def _continues(entry: Entry, line: str, following: str, *, after_frame: bool) ->
 
 
 def _join_json(log: Sequence[str]) -> Iterator[str]:
-    """Yield the lines. Elasticsearch 7 and OpenSearch put each string of a JSON stack trace on a line of its own."""
+    """Yield the log lines, rejoining the JSON stack traces that Elasticsearch 7 and OpenSearch split across lines."""
     parts: list[str] = []
     for line in log:
         if parts and not (parts[0].startswith("{") and line.startswith('"')):
@@ -117,7 +117,7 @@ def _parse_json(line: str) -> Entry | None:
 
 
 def _find_level(fields: Mapping[str, object]) -> str:
-    """Dashboards and Kibana 7 have the level among their tags, and Kibana 8 in a nested object."""
+    """Return a JSON record's log level. Dashboards and Kibana 7 put it in the tags, and Kibana 8 in a nested object."""
     tags, nested = fields.get("tags"), fields.get("log")
     values = [fields.get("level"), fields.get("log.level"), nested.get("level") if isinstance(nested, dict) else None]
     found = {str(value).strip().upper() for value in (*values, *(tags if isinstance(tags, list) else ()))}

@@ -1,4 +1,4 @@
-"""Hides passwords in log lines. Engines log their JVM arguments, and quote lines that they cannot parse."""
+"""Password masking for log lines. Engines log their JVM arguments, and quote lines that they cannot parse."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _PATTERNS = (
 
 
 def mask_passwords(line: str) -> str:
-    """Replace the value of each setting, option or URL that holds a password with `***`. Paths stay."""
+    """Replace passwords in settings, options and URLs with `***`. File paths are not masked."""
     for pattern in _PATTERNS:
         line = pattern.sub(r"\1***", line)
     return line

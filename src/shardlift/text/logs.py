@@ -1,4 +1,4 @@
-"""Logs go to standard error, one line per event, so that `--json` on standard output stays one document."""
+"""Logging setup. Logs go to stderr, one line per event, so that `--json` output on stdout stays one document."""
 
 from __future__ import annotations
 
@@ -17,9 +17,9 @@ _SHOWN_BY_COMMANDS = {"sub-step failed", "upgrade path waits", "new_zone", "unkn
 
 
 def configure_logs(*, as_json: bool = False) -> None:
-    """Set up the logs of this process. Call it once, before anything logs.
+    """Configure logging for this process. Call this once, before anything is logged.
 
-    `as_json`: each line is a JSON document. docs/monitoring.md describes its fields.
+    With `as_json`, each line is a JSON document with the fields described in docs/monitoring.md.
     """
     # Plain tracebacks. The default ones print local variables, which may be secrets.
     in_json = (structlog.processors.format_exc_info, structlog.processors.JSONRenderer(default=str))
@@ -39,7 +39,7 @@ def configure_logs(*, as_json: bool = False) -> None:
 
 
 def _printable(_logger: object, _method: str, event: MutableMapping[str, Any]) -> MutableMapping[str, Any]:
-    """Let a terminal only draw the values, because others choose names."""
+    """Escape control characters in log values, which can contain untrusted names."""
     return {key: printable(value) if isinstance(value, str) else value for key, value in event.items()}
 
 
@@ -50,7 +50,7 @@ def _traceback(file: TextIO, error: ExcInfo) -> None:
 
 
 class _FromLibraries(logging.Handler):
-    """Adds the warnings and errors of libraries to our logs."""
+    """Forwards warnings and errors from standard library logging to structlog."""
 
     def emit(self, record: logging.LogRecord) -> None:
         log = structlog.get_logger()
@@ -59,14 +59,14 @@ class _FromLibraries(logging.Handler):
 
 
 def only_warnings() -> None:
-    """Log warnings and errors only, as sentences, because the command itself reports everything else."""
+    """Log only warnings and errors, as plain sentences, because the command itself reports everything else."""
     structlog.configure(
         processors=[_printable, _for_people], wrapper_class=structlog.make_filtering_bound_logger(logging.WARNING)
     )
 
 
 def _for_people(_logger: object, level: str, event: MutableMapping[str, Any]) -> str:
-    """Return `warning: the database is away: connection refused`."""
+    """Render a log event as plain text in the form "warning: event (context): reason"."""
     name, error, remedy = event.pop("event"), event.pop("exc_info", None), event.pop("remedy", None)
     if name in _SHOWN_BY_COMMANDS:
         raise structlog.DropEvent
@@ -78,5 +78,5 @@ def _for_people(_logger: object, level: str, event: MutableMapping[str, Any]) ->
     if isinstance(error, BaseException):
         error = type(error), error, error.__traceback__
     if error and (found := error if isinstance(error, tuple) else sys.exc_info())[0] is not None:
-        _traceback(text, found)  # of a bug
+        _traceback(text, found)  # only bugs have a traceback
     return text.getvalue()

@@ -1,7 +1,7 @@
-"""Quotes names for output, and builds the requests and commands that an operator can copy.
+"""Quoting of names in output, and builders for the requests and commands that an operator can copy.
 
-Whoever may create an index or configure a node chooses its name. Here, a name always stays one name: it never becomes a
-pattern, an option of the terminal, or a command of its own. All outputs use these functions.
+Names are untrusted, because anyone who can create an index or configure a node chooses them. These functions ensure
+that a name is never interpreted as a pattern, a terminal control sequence or a command. All output uses them.
 """
 
 from __future__ import annotations
@@ -16,10 +16,9 @@ _USUAL = re.compile(r"[\w.:-]+")
 
 
 def printable(value: object) -> str:
-    """Return the value as one line that a terminal or a page only draws.
+    """Convert a value to a single line that is safe to display in a terminal or web page.
 
-    Control characters, newlines, marks that change the direction of the text and lone surrogates become escapes such
-    as `\\x1b`.
+    Control characters, newlines, text direction marks and lone surrogates are replaced with backslash escapes.
     """
     text = str(value)
     if text.isprintable():
@@ -28,15 +27,15 @@ def printable(value: object) -> str:
 
 
 def named(name: str) -> str:
-    """Return the name as a part of a sentence. Quotes show where an unusual one ends."""
+    """Format a name for use in a sentence, quoting it if it contains unusual characters."""
     shown = printable(name)
     return shown if _USUAL.fullmatch(shown) else '"' + shown.replace('"', '\\"') + '"'
 
 
 def request(template: str, *names: str, body: object = None) -> str:
-    """Return a request to a cluster: `request("PUT {}/_settings", index, body={...})`.
+    """Format a cluster request, as in `request("PUT {}/_settings", index, body={...})`.
 
-    Each `{}` gets one name, encoded. Otherwise, an index called `%2a` would mean all indices.
+    Each `{}` is replaced with a URL-encoded name. Without that, an index called `%2a` would match all indices.
     """
     line = template.format(*(quote(name, safe="", errors="surrogatepass") for name in names))
     line = line if body is None else f"{line} {json.dumps(body)}"
@@ -44,5 +43,8 @@ def request(template: str, *names: str, body: object = None) -> str:
 
 
 def command(template: str, *words: object) -> str:
-    """Return a command for a shell: `command("shardlift task show {}", task_id)`. Each `{}` gets one word, quoted."""
+    """Format a shell command, replacing each `{}` with one shell-quoted argument.
+
+    For example: `command("shardlift task show {}", task_id)`.
+    """
     return template.format(*map(quote_word, words))

@@ -1,4 +1,4 @@
-"""Numbers, times and lists as people read them. `--json` has them as they are."""
+"""Human-readable formatting of numbers, times and lists. `--json` output keeps the raw values."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from typing import Any
 
 _KIB = 1024
 _ENGINES = {"opensearch": "OpenSearch", "elasticsearch": "Elasticsearch"}
-_TIERS = 3  # a node with so many tiers is simply a data node
+_TIERS = 3  # a node with at least this many tiers is shown as a plain data node
 _NAMES_SHOWN, _EACH_MAX = 5, 3
 _SHORT_S, _MINUTE_S, _HOUR_S, _DAY_S = 10, 60, 3600, 86_400
 
 
 def size(count: float) -> str:
-    """Return bytes in the largest unit of which there is at least one: `166.7 GiB`."""
+    """Format a byte count in the largest suitable binary unit, such as "166.7 GiB"."""
     for unit in ("B", "KiB", "MiB", "GiB"):
         if round(count, 0 if unit == "B" else 1) < _KIB:
             return f"{count:.{0 if unit == 'B' else 1}f} {unit}"
@@ -24,7 +24,7 @@ def size(count: float) -> str:
 
 
 def duration(seconds: float) -> str:
-    """Return a time span in its two largest units: `3.4 s`, `48 s`, `12 min 5 s`, `3 h 20 min`."""
+    """Format a duration in at most two units, such as "3.4 s", "48 s", "12 min 5 s" or "3 h 20 min"."""
     if seconds < _SHORT_S:
         return f"{max(seconds, 0):.1f} s"
     whole = round(seconds)
@@ -40,25 +40,25 @@ def duration(seconds: float) -> str:
 
 
 def counted(count: int, thing: str, things: str = "") -> str:
-    """Return `1 file` or `2 files`. `things`: the plural, unless it only adds an s."""
+    """Format a count with its noun, such as "1 file" or "2 files". The plural defaults to adding an s."""
     return f"{count} {thing if count == 1 else things or f'{thing}s'}"
 
 
 def release_name(reference: str) -> str:
-    """Return `OpenSearch 3.4.0` for `opensearch:3.4.0`."""
+    """Convert an image reference such as "opensearch:3.4.0" to a display name such as "OpenSearch 3.4.0"."""
     engine, _, version = reference.partition(":")
     return f"{_ENGINES[engine]} {version}" if engine in _ENGINES else reference
 
 
 def some(names: Sequence[str], total: int = 0) -> str:
-    """Join the first names, and add how many more there are. `total`: if `names` are only the first of them."""
+    """Join the first few names and count the rest. Pass `total` if `names` is already truncated."""
     total = max(total, len(names))
     more = f" and {total - _NAMES_SHOWN} more" if total > _NAMES_SHOWN else ""
     return ", ".join(names[:_NAMES_SHOWN]) + more
 
 
 def main_roles(roles: Sequence[str]) -> str:
-    """Return the roles that matter for a rolling upgrade. The others only count for a node that has none of them."""
+    """Format the node roles that matter for a rolling upgrade, falling back to other roles if there are none."""
     tiers = [role.removeprefix("data_") for role in roles if role.startswith("data_")]
     data = ["data"] if "data" in roles or len(tiers) >= _TIERS else tiers
     master = ["master"] if {"master", "cluster_manager"} & {*roles} else []
@@ -66,14 +66,14 @@ def main_roles(roles: Sequence[str]) -> str:
 
 
 def moment(text: object) -> str | None:
-    """Return a point in time of a JSON document, in UTC: `2026-01-05 02:23:39 UTC`."""
+    """Format an ISO timestamp in UTC, such as "2026-01-05 02:23:39 UTC". Return None if it is empty."""
     return f"{datetime.fromisoformat(str(text)).astimezone(UTC):%Y-%m-%d %H:%M:%S} UTC" if text else None
 
 
 def folded(findings: Iterable[Mapping[str, Any]], others: str = "--json") -> list[Mapping[str, Any]]:
-    """Return the findings, with one for all that have the same rule and reason, if there are more than a few.
+    """Collapse findings with the same rule and reason into one, if there are more than a few.
 
-    A large cluster has the same one for thousands of indices. `others`: where a person finds all of them.
+    A large cluster can have the same finding for thousands of indices. `others` tells users where to see them all.
     """
     groups: dict[tuple[str, str, str], list[Mapping[str, Any]]] = defaultdict(list)
     for found in findings:
@@ -110,7 +110,7 @@ def _list_subjects(group: Iterable[Mapping[str, Any]]) -> str:
 
 
 def _list_evidence(group: Sequence[Mapping[str, Any]]) -> str:
-    """Return each distinct evidence once, after its subjects unless it applies to all of them."""
+    """Join the distinct evidence of the findings, each prefixed with its subjects unless it applies to all."""
     by_evidence: dict[str, list[Mapping[str, Any]]] = defaultdict(list)
     for found in group:
         if found["evidence"]:

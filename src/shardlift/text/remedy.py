@@ -1,4 +1,4 @@
-"""Remedies that carry their commands and requests as data, so that no view has to find them in a sentence."""
+"""Remedies that carry their commands and requests as data, so that views need not parse them out of the text."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Any, Self
 
 
 class Remedy(str):
-    """Text with the commands that it contains. `advise`, `join_remedies` and `+` keep them; an f-string does not."""
+    """A string that lists the commands it contains. `advise`, `join_remedies` and `+` keep them; f-strings do not."""
 
     __slots__ = ("commands",)
     commands: tuple[str, ...]
@@ -35,10 +35,10 @@ def join_remedies(separator: str, parts: Iterable[str]) -> Remedy:
 
 
 def advise(template: str, *values: object) -> Remedy:
-    """Fill each `{}` with a value. Backticks in the template mark a command; those in a value are only text.
+    """Build a remedy by replacing each `{}` with a value. Backticks mark commands in the template, but not in values.
 
-    A span of one or two words, such as `task approve`, only names something, unless it starts with `shardlift`. In
-    such a command, each value is quoted as one word.
+    A span of one or two words, such as `task approve`, is only a name, unless it starts with `shardlift`. In a
+    `shardlift` command, each value is shell-quoted.
     """
     remaining, parts = iter(values), []
     for position, span in enumerate(template.split("`")):
@@ -76,7 +76,7 @@ def split_at_commands(text: str, commands: Sequence[str]) -> Iterator[tuple[str,
 def list_findings(document: Mapping[str, Any]) -> list[dict[str, Any]]:
     """Return the findings of an error or a hop, each with its commands.
 
-    Released clients reject unknown fields in those findings. So their commands are in one list beside them.
+    Released clients reject unknown fields in these findings, so the commands are sent in a separate list.
     """
     findings = document.get("findings") or ()
     if (commands := document.get("commands")) is None:
@@ -85,11 +85,11 @@ def list_findings(document: Mapping[str, Any]) -> list[dict[str, Any]]:
 
 
 def quote_word(word: object) -> str:
-    """Quote one word for a shell."""
+    """Quote one argument for a shell, escaping unprintable characters."""
     text = str(word)
     if text.isprintable():
         return shlex.quote(text)
-    return f"$'{''.join(map(_escaped, text))}'"  # a shell replaces such escapes by the bytes
+    return f"$'{''.join(map(_escaped, text))}'"  # the shell expands these escapes to bytes
 
 
 def _escaped(one: str) -> str:

@@ -1,1 +1,1 @@
-"""Readings of clusters and changes of tasks, shared by all who watch them."""
+"""Cluster readings and task change notifications, shared between all clients."""

@@ -1,4 +1,4 @@
-"""Whether any process is running a cluster's tasks. A task stays RUNNING after its process has ended."""
+"""Detection of whether any process is running a cluster's tasks, which stay RUNNING after their process exits."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from shardlift.model import Cluster
 
 
 class Attendance:
-    """The view of a server or a worker, which runs all tasks itself."""
+    """The default detector for servers and workers, which always reports a runner because they run all tasks."""
 
     async def is_attended(self, cluster: Cluster) -> bool:
         del cluster

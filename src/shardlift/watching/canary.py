@@ -1,4 +1,4 @@
-"""The first new node beside old ones, so that a person has something to judge it by."""
+"""Comparison of the canary with old nodes, to help an operator decide on its approval."""
 
 from __future__ import annotations
 
@@ -24,10 +24,10 @@ _NO_RIGHT = {HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN}
 
 @dataclass(frozen=True, slots=True)
 class Comparison:
-    """By the names of the canary and of a few old nodes. What Shardlift cannot read is missing.
+    """Search latencies and logs of the canary and a few old nodes, by node name. Unreadable data is omitted.
 
-    `search_ms`: of one small search in `index` through each node; None if it failed. `index` is None if the cluster has
-    none, or if the login may not search.
+    `search_ms`: the latency of one small search of `index` through each node, or None if it failed.
+    `index`: None if the cluster has no index, or the account lacks permission to search.
     """
 
     index: str | None
@@ -36,7 +36,7 @@ class Comparison:
 
 
 async def compare(backend: Backend, cluster: Cluster, canary: str, last: Comparison | None) -> Comparison:
-    """Search through the canary and through old nodes of its kind, and read their logs. Raises EngineError."""
+    """Time a search through the canary and similar old nodes, and read their logs. Raises EngineError."""
     new = cluster.node(canary)
     old = sorted((one for one in cluster.nodes if one is not new), key=lambda one: one.roles != new.roles)
     nodes, logs = (new, *old[:_OLD_MAX]), {}
@@ -53,20 +53,23 @@ async def compare(backend: Backend, cluster: Cluster, canary: str, last: Compari
 
 
 def since_start(log: Sequence[str]) -> tuple[str, ...]:
-    """Return the entries of the engine's present process. A host adds those of earlier ones, and its journal."""
+    """Return the log entries of the current engine process, without earlier runs and journal output."""
     entries = [line for line in log if _ENTRY.match(line)]
     start = max((at for at, line in enumerate(entries) if _START.search(line)), default=0)
     return tuple(dict.fromkeys(entries[start:]))
 
 
 async def _an_index(engine: Engine) -> str | None:
-    """Return an open index of the users with few shards."""
+    """Return an open user index with few shards, or None if there is none."""
     found = [one for one in (await engine.observe()).indices if not (one.closed or one.system or one.name[:1] == ".")]
     return min(found, key=lambda one: (one.searchable_snapshot, one.primaries, one.name)).name if found else None
 
 
 async def _searches(engine: Engine, index: str, nodes: Sequence[str]) -> dict[str, float | None] | None:
-    """Return the time through each node. None if the login may not search: each refusal fills a security log."""
+    """Return the search latency through each node, in milliseconds.
+
+    Returns None as soon as the first search is denied, because every denial adds to the cluster's security log.
+    """
     times: dict[str, float | None] = {}
     for node in nodes:
         try:

@@ -1,7 +1,7 @@
-"""One look at the database for all clients that wait for a change.
+"""A shared database watcher for all clients that wait for a change.
 
-Each event stream and each long poll waits here. If each of them asked the database after every change, many clients of
-one project would keep the database from everybody else.
+Every event stream and long poll waits here. If each queried the database after every change, the clients of one project
+could starve all others.
 """
 
 from __future__ import annotations
@@ -16,19 +16,19 @@ from shardlift.store.changes import Revisions, Wanted, read_revisions
 from shardlift.store.database import Database
 from shardlift.system.clock import Clock
 
-# At least so often, because time alone ends the overlap of a rotated key.
+# Poll at least this often, because a rotated key's overlap expires without any database change.
 _LOOK_S = 5.0
 
 
 class SignedOutError(ShardliftError):
-    """Somebody revoked the key that the waiting client came in with, or the overlap after its rotation ended."""
+    """The waiting client's key was revoked, or its overlap period after a rotation has expired."""
 
     code = "signed_out"
 
 
 @dataclass(eq=False, slots=True)
 class _Client:
-    """A waiting client. `news` says whether a reading has what the client waits for."""
+    """A waiting client. `news` tests whether the revisions contain the change that it is waiting for."""
 
     wanted: Wanted
     news: Callable[[Revisions], bool]
@@ -36,9 +36,9 @@ class _Client:
     error: Exception | None = None
 
     def hear(self, seen: Revisions, now: datetime) -> None:
-        """Wake the client if the reading has news for it, or if its token does not count any more."""
+        """Wake the client if the awaited change has occurred or its token is no longer valid."""
         if self.wanted not in seen.wanted:
-            return  # it came after this reading, and hears the next one
+            return  # the client registered after this read, so it gets the next one
         if not seen.counts(self.wanted.token, now):
             self.fail(SignedOutError("the key is no longer valid", remedy="sign in with a valid key"))
         elif self.news(seen):
@@ -50,7 +50,7 @@ class _Client:
 
 
 class Watch:
-    """Watches the database for all clients of one process. While nobody waits, nothing runs."""
+    """Watches the database for all clients of one process. Idle while no client is waiting."""
 
     def __init__(self, database: Database, clock: Clock) -> None:
         self._database = database
@@ -62,9 +62,9 @@ class Watch:
         self._seen = Revisions()
 
     async def until(self, news: Callable[[Revisions], bool], wanted: Wanted, timeout_s: float) -> None:
-        """Return once `news` is true of a reading, at once if it is true now, or after `timeout_s`.
+        """Wait until a predicate holds for the database's revisions, or until `timeout_s` has passed.
 
-        Raises SignedOutError as soon as the token in `wanted` no longer counts.
+        Returns immediately if it already holds. Raises SignedOutError as soon as the token in `wanted` becomes invalid.
         """
         client = _Client(wanted, news)
         self._clients.add(client)
@@ -85,9 +85,9 @@ class Watch:
             raise client.error
 
     async def _watch(self, mark: int) -> None:
-        """Wake clients after each change of the database, by any process."""
+        """Notify the waiting clients whenever any process changes the database."""
         try:
-            while True:  # cancelled when the last client leaves
+            while True:  # canceled when the last client leaves
                 mark = await self._database.wait_change(mark, _LOOK_S)
                 seen, now = await self._read(), self._clock.now()
                 for client in self._clients:
@@ -98,13 +98,12 @@ class Watch:
                 client.fail(error)
 
     async def _read(self, wanted: Wanted | None = None) -> Revisions:
-        """Return what the database has now for all clients, `wanted` among them.
+        """Return the current revisions for all waiting clients, including `wanted`.
 
-        It reads only after a change, or when a client wants something new. So clients that come together share one
-        reading.
+        The database is queried only after a change or for a new subscription, so concurrent clients share one query.
         """
         async with self._reading:
-            mark = self._database.mark()  # before reading: a later change gives another mark
+            mark = self._database.mark()  # taken before the query, so that a later change is not missed
             if mark != self._mark or (wanted is not None and wanted not in self._seen.wanted):
                 self._seen = await read_revisions(self._database, frozenset(client.wanted for client in self._clients))
                 self._mark = mark

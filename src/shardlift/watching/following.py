@@ -1,6 +1,6 @@
-"""Following a task, or a cluster's tasks, change by change.
+"""Subscriptions to the changes of a task or of a cluster's tasks.
 
-All clients share one query that finds a change, and one that reads it. So more clients cost the database nothing more.
+All clients share one query to detect a change and one to load it, so more clients add no database load.
 """
 
 from __future__ import annotations
@@ -25,9 +25,9 @@ _CLUSTERS_KEPT = 100
 
 
 class Follower:
-    """Waits for changes, and reads what has changed. `with_turns` adds a task's place in the queue.
+    """Waits for task changes and loads the changed records. `with_turns` adds a task's queue position.
 
-    Every wait raises SignedOutError as soon as its `token` no longer counts.
+    Every wait raises SignedOutError as soon as its `token` becomes invalid.
     """
 
     def __init__(
@@ -36,15 +36,15 @@ class Follower:
         self._store = store
         self._with_turns = with_turns
         self._watch = Watch(database, clock)
-        # One reading at a time, so that all clients together take one connection of the pool and never all.
+        # Serialize reads, so that all clients together use only one pooled connection.
         self._reading = asyncio.Lock()
         self._tasks: Cache[str, Task] = Cache(_STEPS_KEPT)
         self._clusters: Cache[str, tuple[Tasks, Cluster]] = Cache(_CLUSTERS_KEPT)
 
     async def past(self, task_id: str, revision: int, timeout_s: float, token: str = "") -> Task | None:
-        """Return the task once its revision is above this one, or None after `timeout_s`.
+        """Return the task once its revision exceeds `revision`, or None after `timeout_s`.
 
-        Raises NotFoundError when the task is gone.
+        Raises NotFoundError if the task was deleted.
         """
         now: int | None = None
 
@@ -59,9 +59,9 @@ class Follower:
         return await self.task_at(task_id, now) if now > revision else None
 
     async def tasks_of(self, cluster_id: str, seen: Tasks | None, timeout_s: float, token: str = "") -> Tasks:
-        """Return the cluster's newest tasks at once, or when they are no longer `seen`, or after `timeout_s`.
+        """Return the revisions of a cluster's latest tasks once they differ from `seen`, or after `timeout_s`.
 
-        Raises NotFoundError when the cluster is gone.
+        Returns immediately if `seen` is None. Raises NotFoundError if the cluster was deleted.
         """
         found: Tasks | None = None
 
@@ -76,7 +76,7 @@ class Follower:
         return found
 
     async def task_at(self, task_id: str, revision: int) -> Task:
-        """Return the task at this revision or a later one. Raises NotFoundError when it is gone."""
+        """Return the task at the given revision or later. Raises NotFoundError if it was deleted."""
         async with self._reading:
             known = self._tasks.get(task_id)
             if known is not None and known.revision >= revision:
@@ -86,7 +86,7 @@ class Follower:
             return task
 
     async def cluster_at(self, cluster_id: str, tasks: Tasks) -> Cluster:
-        """Return the cluster as it is with these newest tasks, or later. Raises NotFoundError when it is gone."""
+        """Return the cluster as of the given task revisions or later. Raises NotFoundError if it was deleted."""
         async with self._reading:
             known = self._clusters.get(cluster_id)
             if known is None or known[0] != tasks:

@@ -1,4 +1,4 @@
-"""How clusters are now: health, nodes, and how fast they answer. However many look, a cluster has little work."""
+"""Cached readings of cluster health, nodes and latency, so that more viewers add no load on a cluster."""
 
 from __future__ import annotations
 
@@ -25,25 +25,29 @@ from shardlift.system.deadlines import active_timeout
 T = TypeVar("T")
 
 FRESH_S, OLD_S = 10.0, 60.0
-PATIENCE_S = 2.0  # a page does not wait longer for a cluster
-_ANSWER_S = 25.0  # a cluster that takes longer counts as silent
-_REST = 9  # for each second of reading, this many pass before the next one
+PATIENCE_S = 2.0  # the longest that the web UI waits for a cluster
+_ANSWER_S = 25.0  # a slower cluster is considered unreachable
+_REST = 9  # seconds to wait before the next query, per second that the last one took
 _AT_ONCE = 100
 _KEPT_S = 2 * OLD_S
 _LEVEL = timedelta(minutes=10)
 _SPANS_MAX = 120
-_WATERMARKS_S = 300.0  # they rarely change, and their answer is long
+_WATERMARKS_S = 300.0  # watermarks rarely change, and the response is large
 
 _log = structlog.get_logger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
 class Reading:
-    """A cluster at one moment. Without `health`, `problem` says why it has not answered `since` then.
+    """The health, nodes and load of a cluster at one point in time.
 
-    Without both, Shardlift is still asking. `load`: of the last 15 seconds or more. `lost`: of each index, the shards
-    without a copy that serves; only for a red cluster. `earlier`: without `health`, the nodes of the last answer.
-    `flooded`: the data nodes whose disk is above the flood-stage watermark.
+    If `health` is None, the cluster has been unreachable from the time `since`, and `problem` gives the reason. If
+    those are unset too, the query is still pending.
+
+    `load`: covers at least the last 15 seconds.
+    `lost`: the number of shards without an active copy, by index. Only set for a red cluster.
+    `earlier`: the nodes in the last response, if the cluster is unreachable.
+    `flooded`: the data nodes above the flood-stage watermark.
     """
 
     at: datetime
@@ -59,7 +63,7 @@ class Reading:
 
 @dataclass(slots=True)
 class _Kept:
-    """The newest answer to a question, when it was asked, the time of the next one, and the one that is under way."""
+    """A cached query result, with its start time, the minimum refresh interval and any refresh in progress."""
 
     value: Any = None
     asked_s: float = -math.inf
@@ -68,40 +72,41 @@ class _Kept:
 
 
 class Monitor:
-    """Reads clusters for all people who look at them, and for the time series of tasks."""
+    """Reads clusters on behalf of all viewers and the time series recorder."""
 
     def __init__(self, backend: Backend, clock: Clock) -> None:
         self._backend = backend
         self._clock = clock
         self._kept: dict[object, _Kept] = {}
         self._spans: dict[str, deque[tuple[datetime, Served]]] = {}
-        self._silent: dict[str, Reading] = {}  # also while nobody looks, so that `since` stays
+        self._silent: dict[str, Reading] = {}  # never evicted, to preserve `since`
         self._watermarks: dict[str, tuple[float, ClusterSettings]] = {}
         self._forgot_s = clock.elapsed_s()
         self._turns = asyncio.Semaphore(_AT_ONCE)
 
     async def read(self, cluster: Cluster, *, fresh_s: float = FRESH_S, patience_s: float = PATIENCE_S) -> Reading:
-        """Return a reading that is about `fresh_s` old. An answer that is a minute old does not count any more."""
+        """Return a cluster reading, refreshed if older than `fresh_s`. Readings older than a minute are discarded."""
         found = await self.kept(cluster.id, lambda last: self._read_cluster(cluster, last), fresh_s, patience_s)
         return found or Reading(self._clock.now())
 
     def latest(self, cluster_id: str) -> Reading:
-        """Return the newest reading without asking the cluster. One that is a minute old does not count any more."""
+        """Return the latest reading without querying the cluster. Readings older than a minute are discarded."""
         kept = self._kept.get(cluster_id, _Kept())
         found: Reading | None = kept.value if self._clock.elapsed_s() - kept.asked_s <= OLD_S else None
         return found or Reading(self._clock.now())
 
     def level(self, cluster_id: str, until: datetime) -> Served | None:
-        """Return the load of the ten minutes up to then, as far as this process has seen them."""
+        """Return the load that this process observed in the ten minutes before `until`."""
         loads = [load for at, load in self._spans.get(cluster_id) or () if until - _LEVEL < at <= until]
         return sum(loads, Served()) if loads else None
 
     async def kept(
         self, key: object, ask: Callable[[T | None], Awaitable[T]], fresh_s: float, patience_s: float = PATIENCE_S
     ) -> T | None:
-        """Return the answer of `ask`, which gets its own last one. None while there is no current answer.
+        """Return a query's cached result, refreshing it if needed. Returns None while there is no current result.
 
-        All callers with this key share it for `fresh_s`, and for longer if it takes long.
+        The query function receives its previous result. Callers with the same key share a result for `fresh_s` seconds,
+        or longer if the query is slow.
         """
         self._forget()
         kept = self._kept.setdefault(key, _Kept())
@@ -113,7 +118,7 @@ class Monitor:
         return found if self._clock.elapsed_s() - kept.asked_s <= max(OLD_S, 2 * fresh_s) else None
 
     def _forget(self) -> None:
-        """Now and then, forget what nobody has asked for a while."""
+        """Periodically evict cache entries that have not been requested recently."""
         now_s = self._clock.elapsed_s()
         if now_s > self._forgot_s + OLD_S:
             self._kept = {key: one for key, one in self._kept.items() if one.work or now_s - one.asked_s < _KEPT_S}
@@ -158,10 +163,10 @@ class Monitor:
         return replace(reading, load=sum(recent, Served()))
 
     async def _flooded(self, cluster: Cluster, engine: Engine, nodes: Sequence[NodeSeen]) -> tuple[str, ...]:
-        """Return the nodes above the flood stage. Before it names any, it reads the watermarks again."""
+        """Return the nodes above the flood-stage watermark, refreshing the watermarks before reporting any."""
         read_s, known = self._watermarks.get(cluster.id, (-math.inf, ClusterSettings()))
         if self._clock.elapsed_s() - read_s > _WATERMARKS_S or _above_flood_stage(nodes, known):
-            with suppress(EngineError):  # the cluster has just answered, so it is not silent
+            with suppress(EngineError):  # the cluster has just responded, so do not report it as unreachable
                 known = await engine.settings(defaults=True)
                 self._watermarks[cluster.id] = self._clock.elapsed_s(), known
         return _above_flood_stage(nodes, known)

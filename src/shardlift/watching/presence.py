@@ -1,4 +1,4 @@
-"""Which nodes are in a cluster now, for clients that poll. However often they ask, the cluster has little work."""
+"""Cached cluster membership for polling clients, so that frequent polls put little load on a cluster."""
 
 from __future__ import annotations
 
@@ -19,19 +19,21 @@ from shardlift.system.clock import Clock
 from shardlift.system.deadlines import active_timeout
 
 _FRESH_S = 1.0
-_REST, _REST_MAX_S = 20, 10.0  # for each second of reading, this many pass before the next one
+_REST, _REST_MAX_S = 20, 10.0  # seconds to cache a result per second of query time, and the limit
 _DISKS_S = 60.0
-_PATIENCE_S = 8.0  # an election takes less, and clients wait longer
+_PATIENCE_S = 8.0  # longer than a master election, and shorter than client timeouts
 _CLUSTERS_KEPT = 2000
 _TURNS = (SubStep.NODE_SHUTDOWN, SubStep.CLUSTER_REJOIN)
 
 
 @dataclass(frozen=True, slots=True)
 class Presence:
-    """A cluster at one moment. `there`: the nodes that work; None if nobody has looked.
+    """The nodes in a cluster at one point in time.
 
-    `problem`: why the cluster does not answer. Then `there` has the nodes that answer by themselves, and `members` is
-    empty. `disk_bytes`: by node, also for one that has left since this process saw it.
+    `there`: the nodes that are up, or None if the cluster was not queried.
+    `problem`: why the cluster is not responding. If set, `there` lists the nodes that respond individually, and
+    `members` is empty.
+    `disk_bytes`: disk sizes by node, including nodes that have left since this process saw them.
     """
 
     there: frozenset[str] | None = None
@@ -42,7 +44,7 @@ class Presence:
 
 @dataclass(slots=True)
 class _Known:
-    """The last look at a cluster. It counts until `until_s`, and while its task is at this `stage`."""
+    """A cluster's cached membership. It is valid until `until_s`, as long as its task is at the same `stage`."""
 
     presence: Presence = field(default_factory=Presence)
     stage: object = None
@@ -52,7 +54,7 @@ class _Known:
 
 
 class Presences:
-    """Looks at clusters for all clients of this process."""
+    """Caches cluster membership for all clients of this process."""
 
     def __init__(self, backend: Backend, clock: Clock) -> None:
         self._backend = backend
@@ -60,7 +62,7 @@ class Presences:
         self._known: Cache[str, _Known] = Cache(_CLUSTERS_KEPT)
 
     async def of(self, cluster: Cluster, task: Task | None) -> Presence:
-        """Return a look that is a moment old, and never older than the last stop or return in `task`, its newest."""
+        """Return a cluster's recent membership, never older than the last node stop or rejoin in its latest `task`."""
         if cluster.status is not ClusterStatus.AVAILABLE or in_downtime(task):
             return Presence()
         known = self._known.get(cluster.id)
@@ -90,7 +92,7 @@ class Presences:
             names, disks = frozenset(one.name for one in members), dict(known.presence.disk_bytes)
             arrived = names - {one.name for one in known.presence.members}
             if arrived or self._clock.elapsed_s() >= known.disks_until_s:
-                disks |= _sizes(members) or await _disk_bytes(engine)  # only the simulator has them at once
+                disks |= _sizes(members) or await _disk_bytes(engine)  # only the simulator includes disk sizes
                 known.disks_until_s = self._clock.elapsed_s() + _DISKS_S
         return Presence(names, members, disk_bytes=disks)
 
@@ -107,7 +109,7 @@ async def _disk_bytes(engine: Engine) -> dict[str, int]:
 
 
 async def _answering(engine: Engine, cluster: Cluster) -> frozenset[str]:
-    """Return the nodes that answer by themselves in time."""
+    """Return the nodes that respond to a direct request within the timeout."""
     there = set[str]()
 
     async def ask(node: Node) -> None:
@@ -121,7 +123,7 @@ async def _answering(engine: Engine, cluster: Cluster) -> frozenset[str]:
 
 
 def _stage(task: Task | None) -> object:
-    """Return a value that changes when the task begins or ends, and when a node has stopped or is back."""
+    """Return a value that changes when the task starts or ends, and when a node stops or rejoins."""
     if task is None:
         return None
     return task.id, task.status, sum(row.order in _TURNS for row in task.succeeded)

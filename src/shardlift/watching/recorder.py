@@ -1,6 +1,6 @@
-"""Records the time series of each running task, for the plots of the page and for its report.
+"""Recording of each running task's time series, for the charts in the web UI and the task report.
 
-The level before a task must be known when it begins. So a server also reads idle clusters, once a minute.
+The baseline load must be known when a task starts, so a server also polls idle clusters once a minute.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ _log = structlog.get_logger(__name__)
 
 
 class Recorder:
-    """One for each site, in one process at a time."""
+    """Records the time series of one site's tasks. Runs in only one process at a time."""
 
     def __init__(self, store: Store, monitor: Monitor, clock: Clock, site: str | None = None) -> None:
         self._store = store
@@ -41,18 +41,18 @@ class Recorder:
         self._since = clock.now()
 
     async def run(self) -> None:
-        """Record until cancelled."""
-        while True:  # the loop of the process, as the runner's
+        """Record data points until canceled."""
+        while True:  # runs for the life of the process
             try:
                 await self.record()
             except ShardliftError as error:
                 _log.warning("time series not recorded", error=error.message)
-            except Exception:  # noqa: BLE001  (a plot must not end the work beside it, such as the start of a hop)
+            except Exception:  # noqa: BLE001  (a recording error must not stop other work, such as starting a hop)
                 _log.exception("time series not recorded")
-            await self._clock.sleep(STEP_S - (self._clock.now().timestamp() - 1) % STEP_S)  # once in each step
+            await self._clock.sleep(STEP_S - (self._clock.now().timestamp() - 1) % STEP_S)  # once per interval
 
     async def record(self) -> None:
-        """Add a point to each task that runs, or has ended since the last look."""
+        """Add a data point for each task that is running or has ended since the last call."""
         since, self._since = self._since, self._clock.now()
         begun = [task for task in await self._store.recent_tasks(since) if task.begun_at is not None]
         if self._clock.elapsed_s() >= self._watched_s + OLD_S - STEP_S / 2:
@@ -92,6 +92,6 @@ class Recorder:
         return series.with_point(Point(min(now, task.ended_at or now), load, bytes_moved(task))), seen
 
     def _before(self, task: Task, first: Reading | None) -> Served | None:
-        """Return the level before the task, or else the means since the nodes started, by a `first` reading."""
+        """Return the load before the task, falling back to the averages since node startup from the `first` reading."""
         level = self._monitor.level(task.cluster_id, task.begun_at or task.created_at)
         return Served.between((), first.nodes) if level is None and first is not None and first.nodes else level

@@ -1,1 +1,1 @@
-"""One file for each command, or group of commands."""
+"""CLI commands, with one module per command or command group."""

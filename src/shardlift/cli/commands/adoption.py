@@ -1,4 +1,4 @@
-"""`shardlift cluster adopt` and `shardlift cluster forget`: clusters that somebody else has created."""
+"""Commands to adopt, inspect and forget existing clusters."""
 
 from __future__ import annotations
 
@@ -75,7 +75,7 @@ def adopt(
         client_cert=client_cert, ca=ca, fingerprint=fingerprint, insecure=insecure,
     )  # fmt: skip
     body = access | {"name": name} | hosts
-    # An older server refuses a field that it does not know.
+    # Older servers reject unknown fields.
     found = client_of(context).post("adoptions", body=body | ({"replace": True} if replace else {}), project=project)
     if as_json:
         print_json(found)
@@ -90,7 +90,7 @@ def adopt(
         )
     check = command("shardlift check {}", name if project is None else cluster["cluster_id"])
     sheet.text("Check whether it can be upgraded:").command(check).print()
-    reached = found.get("reached", len(cluster["nodes"]) - len(found["silent"]))  # an older server does not say it
+    reached = found.get("reached", len(cluster["nodes"]) - len(found["silent"]))  # older servers omit this field
     if reached <= 1 < len(cluster["nodes"]):
         say(
             "only one address responds, so Shardlift cannot monitor the cluster while that node is down: repeat this "
@@ -134,7 +134,7 @@ def inspect(
             "edited": ", ".join(host["edited"]) or "nothing",
             "drop-ins": ", ".join(host["drop_ins"]) or "none",
             "extra plugins": ", ".join(host["extra_plugins"]) or "none",
-            "missing programs": ", ".join(host.get("missing_programs", ["unknown"])) or "none",  # of an older server
+            "missing programs": ", ".join(host.get("missing_programs", ["unknown"])) or "none",  # older servers omit it
             "interferes": ", ".join(host["interferes"]) or "nothing",
             "clock": f"{host['ahead_s']:+} s offset from this machine" if host["ahead_s"] else "right",
         })  # fmt: skip

@@ -1,4 +1,4 @@
-"""`shardlift agency ...`."""
+"""The `shardlift agency` commands."""
 
 from __future__ import annotations
 

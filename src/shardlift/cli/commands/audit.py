@@ -1,4 +1,4 @@
-"""`shardlift audit ...`."""
+"""The `shardlift audit` commands."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from shardlift.text.readable import moment
 
 app = typer.Typer(no_args_is_help=True)
 
-_ID_SHOWN = 8  # commands take the start of an id
+_ID_SHOWN = 8  # commands accept an ID prefix
 
 
 @app.command("list")
@@ -80,7 +80,7 @@ def verify(
             value=found["problem_id"],
             remedy="compare the log with another copy: the database, an exported file, or your syslog server",
         )
-    if found.get("undigested"):  # missing in the answers of older servers
+    if found.get("undigested"):  # older servers omit this field
         say(
             f"{found['undigested']} records have no digest, so they cannot be verified. Either an older version of "
             "Shardlift wrote them alongside a newer one, or they were inserted"

@@ -1,4 +1,4 @@
-"""`shardlift backup`, `restore` and `home copy`: a whole home in one file, or in the other kind of database."""
+"""Commands to back up and restore the state directory, and to migrate between SQLite and PostgreSQL."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ home = typer.Typer(no_args_is_help=True)
 
 
 class Kind(StrEnum):
-    """A kind of database."""
+    """A supported database backend."""
 
     POSTGRESQL = "postgresql"
     SQLITE = "sqlite"
@@ -35,7 +35,7 @@ def copy(
     as_json: AsJson = False,
 ) -> None:
     """Move the database to PostgreSQL or back to SQLite, and verify every row. Stop all servers first."""
-    from shardlift.config.settings import load_settings  # noqa: PLC0415 - as above
+    from shardlift.config.settings import load_settings  # noqa: PLC0415 - slow to import
     from shardlift.service.home.backups import copy_to_postgresql, copy_to_sqlite  # noqa: PLC0415 - slow to import
 
     refuse_url(context)
@@ -59,7 +59,7 @@ def backup(
     as_json: AsJson = False,
 ) -> None:
     """Back up the database, the master key and the profile to one file. A server may be running."""
-    from shardlift.config.settings import load_settings  # noqa: PLC0415 - as above
+    from shardlift.config.settings import load_settings  # noqa: PLC0415 - slow to import
     from shardlift.service.home.backups import back_up  # noqa: PLC0415 - slow to import
 
     refuse_url(context)
@@ -85,13 +85,13 @@ def restore(
     as_json: AsJson = False,
 ) -> None:
     """Restore a backup into an empty state directory. Running tasks are paused until you resume or abort them."""
-    from shardlift.config.settings import load_settings  # noqa: PLC0415 - as above
+    from shardlift.config.settings import load_settings  # noqa: PLC0415 - slow to import
     from shardlift.service.home.backups import restore  # noqa: PLC0415 - slow to import
 
     refuse_url(context)
     settings = load_settings()
     try:
-        source = file.open("rb")  # now, because this process may continue as the user that owns the home
+        source = file.open("rb")  # open it before the process switches to the state directory's owner
     except OSError as error:
         raise _unusable(file, error, "specify a readable file created by `shardlift backup`") from None
     with source:
@@ -116,7 +116,7 @@ def _write(made: IO[bytes], file: Path) -> None:
                 sink.flush()
                 os.fsync(sink.fileno())
             except OSError:
-                os.ftruncate(sink.fileno(), 0)  # nobody may take a part for a backup
+                os.ftruncate(sink.fileno(), 0)  # a partial file must not be mistaken for a backup
                 raise
     except OSError as error:
         raise _unusable(file, error, "specify a new file in a writable directory with enough free space") from None

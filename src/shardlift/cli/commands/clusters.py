@@ -1,4 +1,4 @@
-"""`shardlift cluster ...`: real clusters on this machine, and simulated ones."""
+"""The `shardlift cluster` commands, including the creation of local and simulated clusters."""
 
 from __future__ import annotations
 
@@ -144,13 +144,13 @@ def role(
 @app.command("list")
 def list_(context: typer.Context, project: Project = None, as_json: AsJson = False) -> None:
     """List all clusters, most urgent first. Use --project to list only one project's clusters."""
-    # The server waits a moment for silent clusters, once for each page.
+    # For each page, the server waits briefly for unreachable clusters.
     clusters = client_of(context).all("clusters", page_size=_LIST_PAGE, project=project, states=True)
     if as_json:
         print_json({"total": len(clusters), "clusters": clusters})
         return
     clusters.sort(key=lambda one: (_now(one)["urgency"], one["name"]))
-    twins = len({one["name"] for one in clusters}) < len(clusters)  # in several projects: only the id tells them apart
+    twins = len({one["name"] for one in clusters}) < len(clusters)  # names can repeat across projects
     rows = [
         (one["name"], one["cluster_id"] if twins else "", release_of(one), len(one["nodes"]), _now(one)["text"])
         for one in clusters
@@ -160,7 +160,7 @@ def list_(context: typer.Context, project: Project = None, as_json: AsJson = Fal
 
 
 def _now(cluster: Document) -> Document:
-    return cluster.get("now") or {"urgency": 0, "text": None}  # an older server does not say it
+    return cluster.get("now") or {"urgency": 0, "text": None}  # older servers omit this field
 
 
 @app.command("show")
@@ -191,7 +191,7 @@ def delete(
 
 
 def _may_delete(cluster: Document) -> None:
-    """Ask the person, unless the service would refuse the deletion anyway."""
+    """Prompt the user to confirm the deletion. Raises BusyError instead if a task is running."""
     name = cluster["name"]
     if cluster["busy_with"] is not None:
         raise BusyError(
@@ -206,7 +206,7 @@ def _may_delete(cluster: Document) -> None:
 
 
 def counts_of(text: str) -> dict[InstanceType, int]:
-    """Return the number of nodes by role from a text such as `data=3,master=3`. Raise UsageError."""
+    """Parse a string such as `data=3,master=3` into node counts by role. Raises UsageError if it is invalid."""
     counts: dict[InstanceType, int] = {}
     for part in listed(text) or ("",):
         role, _, number = (word.strip().lower() for word in part.partition("="))
@@ -223,7 +223,7 @@ def counts_of(text: str) -> dict[InstanceType, int]:
 
 
 def _show(client: Client, cluster: Document, *, as_json: bool) -> None:
-    """Print a cluster with its newest upgrade path."""
+    """Print a cluster and its latest upgrade path."""
     route = None
     with suppress(NotFoundError):
         route = client.get("clusters", cluster["cluster_id"], "route")
@@ -231,7 +231,7 @@ def _show(client: Client, cluster: Document, *, as_json: bool) -> None:
         print_json(cluster | {"route": route})
         return
     projects: dict[str, str] = {}
-    with suppress(ShardliftError):  # only administrators may list them
+    with suppress(ShardliftError):  # only administrators can list projects
         projects = {project["project_id"]: project["name"] for project in client.get("projects")["projects"]}
     hook = "; ".join(f"{key} {value}" for key, value in hook_fields(cluster["traffic_hook"]).items() if value)
     summary, spares, sheet = cluster.get("summary"), cluster["spares"] or [], Sheet(stdout())
@@ -247,7 +247,7 @@ def _show(client: Client, cluster: Document, *, as_json: bool) -> None:
         "known since": moment(cluster["created_at"]),
         "id": cluster["cluster_id"],
     }
-    here = cluster["driver"] == "local"  # elsewhere, the number of a process helps nobody
+    here = cluster["driver"] == "local"  # PIDs are only useful for local nodes
     rows = [
         (node["name"], node["url"], node["zone"], main_roles(node["roles"]) if node["roles"] else "",
          node["pid"] if here and node["pid"] else None, node["version"] or "no response")
@@ -262,8 +262,8 @@ def _show(client: Client, cluster: Document, *, as_json: bool) -> None:
 
 
 def _task_of(client: Client, cluster: Document) -> Document:
-    """Return how commands name the task that the summary is about. Empty if there is none."""
+    """Fetch the status that identifies the summarized task in suggested commands. Empty if there is no task."""
     if _now(cluster).get("phase", "none") not in {"none", "done"} or cluster.get("kept"):
-        with suppress(ShardliftError):  # an older server does not say it
+        with suppress(ShardliftError):  # not supported by older servers
             return client.get("clusters", cluster["cluster_id"], "status")
     return {}

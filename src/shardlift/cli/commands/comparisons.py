@@ -1,4 +1,4 @@
-"""`shardlift compare`."""
+"""The `shardlift compare` command."""
 
 from __future__ import annotations
 
@@ -113,7 +113,7 @@ def _has_passed(found: Document) -> bool:
 
 
 def comparison_sheet(found: Document) -> Sheet:
-    """Return the verdict, the application's findings, the other engine changes, and the facts."""
+    """Render a comparison: its verdict, the application's findings, other engine changes and details."""
     summary, passed = found["summary"], _has_passed(found)
     state = "warn" if passed != (summary["state"] == "ok") else "ok" if passed else "block"
     sheet = add_summary(Sheet(stdout()), summary | {"state": state})

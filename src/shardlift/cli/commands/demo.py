@@ -1,4 +1,4 @@
-"""`shardlift demo`."""
+"""The `shardlift demo` command."""
 
 from __future__ import annotations
 

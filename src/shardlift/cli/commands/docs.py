@@ -1,4 +1,4 @@
-"""`shardlift docs`: the documents of this version, which a wheel contains. Messages name their pages in this form."""
+"""The `shardlift docs` command, which shows the manual bundled in the wheel. Messages use it to refer to pages."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`shardlift emulate`: a server with a simulated cluster, to test automation."""
+"""The `shardlift emulate` command, which serves a simulated cluster for testing automation."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ from shardlift.model import InstanceType, Simulation, Strategy
 from shardlift.model.values import listed
 from shardlift.model.values.releases import release
 
-if TYPE_CHECKING:  # at run time they are imported once the command runs
+if TYPE_CHECKING:  # imported lazily at run time
     from shardlift.service.service import Service
 
-_TERMINATED = 143  # what shells report after SIGTERM
+_TERMINATED = 143  # the exit code that shells report after SIGTERM
 
 
 def emulate(
@@ -71,7 +71,7 @@ def emulate(
         groups=tuple(NodeGroup(kind, count) for kind, count in counts.items()),
         zones=listed(zones),
         strategy=strategy,
-        simulation=Simulation(**options),  # type: ignore[arg-type]  # names and types are those of the options
+        simulation=Simulation(**options),  # type: ignore[arg-type]  # the options match the fields
         strict=strict,
         snapshot=snapshot,
         images=tuple(offer or ()),
@@ -81,7 +81,7 @@ def emulate(
     emulation = server.Emulation(shape, working)
 
     async def readied(service: Service, url: str) -> None:
-        del url  # the profile has it
+        del url  # already in the profile
         ready = await emulation.make_ready(await server.credentials_of(service), service.settings.home)
         if as_json:
             print_json({**asdict(ready), "environment": dict(ready.environment())})
@@ -91,12 +91,12 @@ def emulate(
         end = f"the state is kept in {home}" if home else "all state is deleted"
         say(f"cluster {ready.cluster_name} is ready at {ready.url}; Ctrl-C stops the server, and {end}")
 
-    signal.signal(signal.SIGTERM, _end)  # until the server listens, and handles it itself
+    signal.signal(signal.SIGTERM, _end)  # until the server installs its own handler
     with nullcontext(home.absolute()) if home else temporary_home() as folder:
         settings = server.with_zones(load_settings(home=folder, host=host, port=port), shape)
         raise typer.Exit(run(settings, readied=readied, make_app=emulation.app, work=emulation.working))
 
 
 def _end(_number: int, _frame: object) -> NoReturn:
-    """End in order, so that the temporary home is removed."""
+    """Exit cleanly so that the temporary state directory is removed."""
     raise SystemExit(_TERMINATED)

@@ -1,4 +1,4 @@
-"""The HTML report of a check, by URL or of a cluster that Shardlift knows."""
+"""The HTML report of an upgrade check, for a URL or a registered cluster."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from shardlift.text.remedy import list_findings
 
 
 def of_known(client: Client, ref: str, found: Document, path: Document | None) -> Document:
-    """Return the check of a cluster that Shardlift knows, with what `write_report` needs. `path`: its upgrade path."""
+    """Add the fields that `write_report` needs to a registered cluster's check. `path` is its upgrade path."""
     cluster = client.get("clusters", ref, states=False)
     return with_path(found, path) | {
         "cluster": cluster["name"],
@@ -27,7 +27,7 @@ def of_known(client: Client, ref: str, found: Document, path: Document | None) -
 
 
 def with_path(found: Document, path: Document | None) -> Document:
-    """Return the check with the verdict, the findings and the plan of its upgrade path, if it has one."""
+    """Merge the verdict, findings and plan of an upgrade path, if there is one, into a check result."""
     if path is None:
         return {"summary": None} | found | {"path": None}
     findings = [one for hop in path["hops"] for one in list_findings(hop)]
@@ -36,7 +36,7 @@ def with_path(found: Document, path: Document | None) -> Document:
 
 
 def facts(report: Document) -> dict[str, str]:
-    """Return the size of the cluster, and the facts of the verdict."""
+    """Return the labeled details for the report: cluster size, version and the facts of the summary."""
     found = {"Cluster": counted(report["nodes"], "node")}
     if "indices" in report:
         indices, copies = counted(report["indices"], "index", "indices"), report["shards"]
@@ -49,7 +49,7 @@ def facts(report: Document) -> dict[str, str]:
 
 
 def by_heading(report: Document) -> dict[str, list[Document]]:
-    """Return the findings under their headings. The steps of the verdict say which warnings a person must mind."""
+    """Group the findings by report heading. A warning that appears in the summary's steps is a host issue."""
     to_mind = {step["rule"] for step in (report.get("summary") or {}).get("steps", ())} if report["ok"] else set()
     found: dict[str, list[Document]] = {"Blocking issues": [], "Host issues": [], "Warnings": []}
     for one in report["findings"]:
@@ -59,7 +59,7 @@ def by_heading(report: Document) -> dict[str, list[Document]]:
 
 
 def write_report(report: Document, file: Path) -> None:
-    """Write one HTML page that needs nothing else, for a change request. Raises UsageError if it cannot."""
+    """Write a self-contained HTML report, suitable for a change request. Raises UsageError on failure."""
     from jinja2 import Environment, PackageLoader, StrictUndefined  # noqa: PLC0415 - slow to import, and rarely needed
 
     pages = Environment(
@@ -74,6 +74,6 @@ def write_report(report: Document, file: Path) -> None:
         findings=by_heading(report),
         size=size,
         at=f"{datetime.now(UTC):%Y-%m-%d %H:%M} UTC",
-        version=shardlift.__version__,  # only now, because a checkout asks git for it
+        version=shardlift.__version__,  # read lazily, because it runs git in a source checkout
     )
     save(text, file, "--report")

@@ -1,4 +1,4 @@
-"""`shardlift fault ...`: faults of simulated clusters."""
+"""The `shardlift fault` commands, which inject faults into simulated clusters."""
 
 from __future__ import annotations
 

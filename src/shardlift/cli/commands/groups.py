@@ -1,4 +1,4 @@
-"""What `shardlift upgrade` does for several clusters, or with --snapshot. The server stores both as a group."""
+"""`shardlift upgrade` with several clusters or with --snapshot. The server stores both as an upgrade group."""
 
 from __future__ import annotations
 
@@ -41,9 +41,10 @@ SnapshotFirst = Annotated[
 def upgrade_group(
     session: Session, refs: Sequence[str], body: Document, *, yes: bool, watch: bool, as_json: bool
 ) -> Outcome:
-    """Check all clusters, and start their upgrades. `body`: that of a single upgrade.
+    """Check all clusters and start their upgrades. `body` is the request body of a single upgrade.
 
-    Even one cluster goes to `groups`: an older server would take `snapshot` elsewhere as an unknown key, and ignore it.
+    Even a single cluster uses the groups endpoint, because on other endpoints an older server would silently ignore the
+    snapshot field.
     """
     client, body = session.client(), body | {"clusters": list(refs)}
     say(f"checking {some(refs)} ...")
@@ -67,7 +68,7 @@ def _has_hops(client: Client, body: Document) -> bool:
 
 
 def _ask(found: Document, *, reindex: bool, as_json: bool) -> None:
-    """Show the check. Raise RefusedError unless the person agrees to several hops, as for a single cluster."""
+    """Print the check result and prompt to confirm a multi-hop upgrade. Raises RefusedError unless confirmed."""
     if not as_json:
         _print(found)
     if not found["ok"]:
@@ -95,7 +96,7 @@ def _ask(found: Document, *, reindex: bool, as_json: bool) -> None:
 
 
 def _watch_group(session: Session, group: Document, last: str, *, as_json: bool) -> Outcome:
-    """For one cluster, the document is its upgrade path, as after `route watch`."""
+    """Watch the group's upgrades. For a single cluster, the result is its upgrade path, as with `route watch`."""
     client = session.client()
     if len(group["clusters"]) == 1:
         outcome = follow_upgrade_path(session, last, may_ask=not as_json, is_new=True)
@@ -114,9 +115,9 @@ def _watch_group(session: Session, group: Document, last: str, *, as_json: bool)
 
 
 def _print(group: Document) -> None:
-    """Print a group or its check: the answer, then a line for each cluster."""
+    """Print the summary of a group or its check, followed by one line per cluster."""
     sheet = add_summary(Sheet(stdout()), group["summary"])
     rows = [(sheet.mark(one["state"]), one["name"], one["text"]) for one in group["clusters"]]
-    if group.get("status") != UpgradePathStatus.SUCCESS:  # then all lines would say the same
+    if group.get("status") != UpgradePathStatus.SUCCESS:  # after success, all rows would be identical
         sheet.blank().table(("", "", ""), rows, indent=2)
     sheet.print()

@@ -1,4 +1,4 @@
-"""`shardlift cluster hook`: how the load balancer stops sending clients to a node before the node stops."""
+"""The `shardlift cluster hook` command, which configures how a node leaves the load balancer before it stops."""
 
 from __future__ import annotations
 
@@ -104,7 +104,7 @@ def _show(cluster: Document, *, as_json: bool) -> None:
 
 
 def hook_fields(hook: Mapping[str, object] | None) -> dict[str, object]:
-    """Return the parts of a traffic hook for people."""
+    """Format the fields of a traffic hook for display."""
     parts = (hook or {}).items()
     return {name: ", ".join(map(str, value)) if isinstance(value, list) else value for name, value in parts}
 
@@ -126,7 +126,7 @@ def _belongs(name: str, value: list[str] | None, to: str, given: str | None) -> 
 
 
 def _secret(option: str, given: list[str]) -> list[str]:
-    """Return the values with those of @FILE read, one a line. Warn about those that the process list shows."""
+    """Expand each @FILE argument into its lines, and warn about values that are visible in the process list."""
     values: list[str] = []
     for one in given:
         if one.startswith("@"):

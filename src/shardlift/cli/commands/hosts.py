@@ -1,4 +1,4 @@
-"""`shardlift host`: what an administrator installs on the hosts of a cluster, and spare hosts for its nodes."""
+"""The `shardlift host` commands, which print the host setup files and manage spare hosts."""
 
 from __future__ import annotations
 

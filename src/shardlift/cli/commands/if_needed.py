@@ -1,4 +1,4 @@
-"""`upgrade --if-needed`: skips clusters that run the target, and attaches to upgrades that are running."""
+"""`upgrade --if-needed`, which skips clusters that already run the target and attaches to running upgrades."""
 
 from __future__ import annotations
 
@@ -25,9 +25,9 @@ Start = Callable[[Sequence[str]], Outcome]
 def upgrade_if_needed(
     session: Session, refs: Sequence[str], image: str, start: Start, *, watch: bool, as_json: bool
 ) -> Outcome:
-    """Do what is left of the upgrade. `start` starts it for the given clusters.
+    """Run the remaining part of the upgrade, calling `start` for the clusters that still need it.
 
-    Raises RefusedError before anything starts if an operator must decide about one of the clusters.
+    Raises RefusedError before anything starts if a cluster requires an operator's decision.
     """
     states = _read_states(session.client(), refs, image)
     try:

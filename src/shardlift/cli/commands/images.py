@@ -1,4 +1,4 @@
-"""`shardlift image ...`: engine releases, known and fetched."""
+"""The `shardlift image` commands, which list, add and download engine releases."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def list_(context: typer.Context, as_json: AsJson = False) -> None:
     if as_json:
         print_json(found)
         return
-    references = Counter(one["reference"] for one in found["images"])  # only its name tells one of several apart
+    references = Counter(one["reference"] for one in found["images"])  # duplicates differ only by name
     rows = [
         (
             one["reference"],

@@ -1,4 +1,4 @@
-"""`shardlift key ...` and `shardlift masterkey ...`."""
+"""The `shardlift key` and `shardlift masterkey` commands."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def create(
     as_json: AsJson = False,
 ) -> None:
     """Create an additional key for a project. Its secrets are shown only once."""
-    body = {"name": name, **({"viewer": True} if viewer else {})}  # an older server refuses this field
+    body = {"name": name, **({"viewer": True} if viewer else {})}  # older servers reject this field
     print_made(context, client_of(context).post("keys", body=body, project=project), as_json=as_json)
 
 
@@ -112,7 +112,7 @@ def rotate_master(context: typer.Context, as_json: AsJson = False) -> None:
 
 
 def print_made(context: typer.Context, made: Document, *, as_json: bool) -> None:
-    """Print new secrets. Only the profile of the home keeps some."""
+    """Print a key's new secrets, and report whether they are saved in the local profile."""
     _print(made, as_json=as_json)
     profile = stored_credentials(session_of(context).folder)
     if profile is not None and profile.sk == made["sk"]:

@@ -1,4 +1,4 @@
-"""`shardlift migrate`, `shardlift replace` and `shardlift restart`."""
+"""The `shardlift migrate`, `shardlift replace` and `shardlift restart` commands."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def migrate(
     """
     policy = policy_body(canary=None, gate=gate, window=window, by_hand=by_hand, host_command=host_command)
     body = {"source": source, "target": target, "inst_type": types_of(inst_type), "policy": policy}
-    if not check:  # the check has a finding
+    if not check:  # --check reports this as a finding
         nodes = client_of(context).get("clusters", cluster, states=False)["nodes"]
         if new := [zone for zone in listed(target) if all(node["zone"] != zone for node in nodes)]:
             say(f"warning: {cluster} has no nodes in zone {some(new)} yet")
@@ -154,14 +154,14 @@ def restart(
         canary=canary, gate=gate, window=window, by_hand=by_hand, host_command=host_command, downtime=downtime
     )
     body = {"by": by, "value": value, "policy": policy, "script": str(run.absolute()) if run else "", "reboot": reboot}
-    if by != "role" and "," in value and not check:  # the check has the findings
+    if by != "role" and "," in value and not check:  # --check reports these as findings
         _warn_of_skipped(client_of(context), cluster, by, value)
     _begin(context, cluster, "restart", body, check=check, watch=watch, as_json=as_json)
 
 
 def _warn_of_skipped(client: Client, ref: str, by: str, value: str) -> None:
-    """Say which names of the list match no node. Only a list that may have one costs a check."""
-    with suppress(ShardliftError):  # the start says it
+    """Warn about names in the list that match no node. The full check runs only if a name looks unknown."""
+    with suppress(ShardliftError):  # starting the task reports the error
         nodes = client.get("clusters", ref, states=False)["nodes"]
         if {*listed(value)} - {node[key] for node in nodes for key in (("zone",) if by == "az" else ("id", "name"))}:
             for one in post_watched(client, ref, "restart", "checks", body={"by": by, "value": value})["findings"]:

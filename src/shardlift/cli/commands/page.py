@@ -1,4 +1,4 @@
-"""`shardlift open`: the page in a browser."""
+"""The `shardlift open` command, which opens the web UI in a browser."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`shardlift project ...` and `shardlift credentials`."""
+"""The `shardlift project` and `shardlift credentials` commands."""
 
 from __future__ import annotations
 

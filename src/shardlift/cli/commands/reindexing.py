@@ -1,4 +1,4 @@
-"""`shardlift reindex`."""
+"""The `shardlift reindex` command."""
 
 from __future__ import annotations
 

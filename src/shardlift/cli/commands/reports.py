@@ -1,4 +1,4 @@
-"""`shardlift task report`, and what the reports of tasks and of checks share."""
+"""The `shardlift task report` command, and helpers shared by task reports and check reports."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from shardlift.model import Window
 
 
 def save_task_report(client: Client, task: str, file: Path | None, *, as_json: bool) -> None:
-    """Write the report that the page offers for the task."""
+    """Save a task's HTML report, which is the same one that the web UI offers."""
     found = client.get("tasks", task, "report")
     if file is None:
         cluster = client.get("tasks", found["task_id"], "status")["name"]
@@ -22,7 +22,7 @@ def save_task_report(client: Client, task: str, file: Path | None, *, as_json: b
 
 
 def policy_facts(policy: Document, plan: Document | None) -> dict[str, str]:
-    """Return what a change request must say about a policy that the server has accepted. `plan`: None if blocked."""
+    """Describe an accepted policy as labeled fields for a change request. `plan` is None if a check blocks."""
     windows = [str(one) for typed in policy["windows"] for one in Window.all_of(typed)]
     found = {
         "Maintenance window": " or ".join(windows) or "None (any time)",
@@ -35,7 +35,7 @@ def policy_facts(policy: Document, plan: Document | None) -> dict[str, str]:
 
 
 def save(html: str, file: Path, field: str) -> None:
-    """Write a report, and say so. Raises UsageError if it cannot."""
+    """Write a report to a file and print its path. Raises UsageError on failure."""
     try:
         file.write_text(html, "utf-8")
     except OSError as error:

@@ -1,4 +1,4 @@
-"""`shardlift serve`: the API and the runner in one process."""
+"""The `shardlift serve` command, which runs the API and the task runner in one process, and `shardlift worker`."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import typer
 from shardlift.cli.connection.session import refuse_url
 from shardlift.cli.display.output import AsJson, print_json, say
 
-if TYPE_CHECKING:  # at run time they are imported once the command runs
+if TYPE_CHECKING:  # imported lazily at run time
     from shardlift.service.service import Service
 
 
@@ -29,7 +29,7 @@ def serve(
     as_json: AsJson = False,
 ) -> None:
     """Serve the API and the web UI, and run tasks until Ctrl-C. The first start creates a project with a key."""
-    from shardlift.config.settings import load_settings  # noqa: PLC0415 - as above
+    from shardlift.config.settings import load_settings  # noqa: PLC0415 - slow to import
     from shardlift.emulator.faults import create_app_with_faults  # noqa: PLC0415 - slow to import
     from shardlift.server.serve import run  # noqa: PLC0415 - as above
     from shardlift.text.logs import configure_logs  # noqa: PLC0415 - as above
@@ -53,7 +53,7 @@ def serve(
 
 def worker(context: typer.Context, *, as_json: AsJson = False) -> None:
     """Run tasks alongside the servers that share a database, until Ctrl-C. Others take over unfinished tasks."""
-    from shardlift.config.settings import load_settings  # noqa: PLC0415 - as above
+    from shardlift.config.settings import load_settings  # noqa: PLC0415 - slow to import
     from shardlift.server.worker import run_worker  # noqa: PLC0415 - as above
     from shardlift.text.logs import configure_logs  # noqa: PLC0415 - slow to import
 
@@ -71,6 +71,9 @@ def worker(context: typer.Context, *, as_json: AsJson = False) -> None:
 
 
 def _remark(text: str) -> None:
-    """Say something to a person at the terminal. Elsewhere, each line on stderr is JSON, and the log has the same."""
+    """Print a message only if stderr is a terminal.
+
+    Otherwise stderr must contain only JSON log lines, which carry the same information.
+    """
     if sys.stderr.isatty():
         say(text)

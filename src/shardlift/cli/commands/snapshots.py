@@ -1,4 +1,4 @@
-"""`shardlift snapshot ...`."""
+"""The `shardlift snapshot` commands."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def create(
         say(f"warning: could not save the {' and '.join(skipped)}; see `shardlift docs restore#permissions`")
     if error := taken.get("verification_error"):
         say(f"warning: could not verify the repository: {error}; see `shardlift docs snapshots#verification`")
-    while taken["state"] == SnapshotState.RUNNING and not no_wait:  # the engine ends each snapshot
+    while taken["state"] == SnapshotState.RUNNING and not no_wait:  # the engine always finishes a snapshot
         client.sleep(_LOOK_S)
         taken = _found(taken, client.get("clusters", cluster, "snapshots")["snapshots"])
     if as_json:
@@ -78,7 +78,7 @@ def list_(context: typer.Context, cluster: ClusterRef, as_json: AsJson = False) 
     """List a cluster's snapshots, newest first, and the status of its restores."""
     client, restores = client_of(context), None
     found = client.get("clusters", cluster, "snapshots")
-    with suppress(ShardliftError):  # an older server has none
+    with suppress(ShardliftError):  # not supported by older servers
         restores = client.get("clusters", cluster, "restores")["restores"]
     if as_json:
         print_json(found | {"restores": restores})

@@ -1,4 +1,4 @@
-"""`shardlift status`: how all clusters stand, or one."""
+"""The `shardlift status` command, which shows the status of one cluster or all of them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`shardlift service`: Shardlift as a service of this machine, under systemd and a system user of its own."""
+"""The `shardlift service` commands, which install Shardlift as a systemd service with a dedicated system user."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from shardlift.errors import BusyError, ShardliftError, UsageError
 
 app = typer.Typer(no_args_is_help=True)
 
-_NAME = "shardlift"  # of the service and of its user
+_NAME = "shardlift"  # both the service name and the user name
 _UNIT = Path("/etc/systemd/system/shardlift.service")
 _SETTINGS = (
     "# Service settings, such as SHARDLIFT_PORT=8450. After a change, run: systemctl restart shardlift\n# The state "
@@ -55,7 +55,7 @@ def install(
     if not SYSTEM_SETTINGS.exists():
         write_file(SYSTEM_SETTINGS, _SETTINGS)
         shutil.chown(SYSTEM_SETTINGS, group=_NAME)
-        SYSTEM_SETTINGS.chmod(0o640)  # it can have secrets
+        SYSTEM_SETTINGS.chmod(0o640)  # may contain secrets
     write_file(_UNIT, unit)
     _UNIT.chmod(0o644)
     _run("systemctl", "daemon-reload")
@@ -114,7 +114,10 @@ def _require_program(program: Path) -> None:
 
 
 def _require_home() -> None:
-    """Raise an error if the home is not free for the service. systemd gives it to the service's user."""
+    """Raise an error unless the service can take over the state directory.
+
+    systemd changes the directory's owner to the service user.
+    """
     if (os.environ.get("SHARDLIFT_HOME") or str(SYSTEM_HOME)) != str(SYSTEM_HOME):
         raise UsageError(
             f"the service's state directory is always {SYSTEM_HOME}",
@@ -145,7 +148,7 @@ def _add_user() -> None:
 
 
 def _start() -> None:
-    """Start the service, or restart it with the present program. Raises ShardliftError with the end of its log."""
+    """Start or restart the service with the installed version. Raises ShardliftError with the log tail on failure."""
     try:
         _run("systemctl", "restart", _NAME)
     except ShardliftError:
@@ -157,12 +160,12 @@ def _start() -> None:
 
 
 def _run(*command: str) -> str:
-    """Run a program of the system and return its output. Raises ShardliftError if it fails."""
-    path = f"{os.environ.get('PATH', os.defpath)}:/usr/sbin:/sbin"  # an ordinary PATH lacks useradd
+    """Run a system command and return its output. Raises ShardliftError if it fails."""
+    path = f"{os.environ.get('PATH', os.defpath)}:/usr/sbin:/sbin"  # useradd is not on a typical PATH
     program = shutil.which(command[0], path=path)
     if program is None:
         raise ShardliftError(f"{command[0]} is not installed on this machine", remedy="install it, then try again")
-    done = subprocess.run(  # noqa: S603  # fixed words
+    done = subprocess.run(  # noqa: S603  # fixed arguments
         [program, *command[1:]],
         stdin=subprocess.DEVNULL,
         capture_output=True,

@@ -1,4 +1,4 @@
-"""`shardlift task ...`: what was asked of a cluster, and how far it has come."""
+"""The `shardlift task` commands, which inspect and control tasks."""
 
 from __future__ import annotations
 
@@ -96,10 +96,13 @@ def _in_work(task: Document) -> bool:
 
 
 def _status_of(client: Client, task: Document) -> Document:
-    """Return how the task stands. Never fail: the request before this one may have changed something."""
+    """Fetch the task's status, falling back to the task itself on error.
+
+    This must not fail, because the preceding request may already have made a change.
+    """
     with suppress(ShardliftError):
         return client.get("tasks", task["task_id"], "status")
-    with suppress(ShardliftError):  # an older server has at most the summary
+    with suppress(ShardliftError):  # older servers provide only the summary, if anything
         return client.get("tasks", task["task_id"], summary=True)
     return task
 
@@ -297,7 +300,10 @@ def finalize(context: typer.Context, task: TaskId, as_json: AsJson = False) -> N
 
 
 def begin_or_watch(session: Session, task: Document, *, watch: bool, as_json: bool, first: str = "") -> int:
-    """Say that the task has begun, or follow it to its end. Return the exit code. `first`: what let it continue."""
+    """Report that the task has started, or watch it until it ends. Return the exit code.
+
+    `first` is an opening sentence that names the action taken, such as "Resumed."
+    """
     if watch:
         outcome = follow_started_task(session, task, may_ask=not as_json, since=task["revision"])
     else:
@@ -312,16 +318,16 @@ def _answer(session: Session, task: Document, *, as_json: bool, first: str = "",
 def show_started(
     session: Session, task: Document, *, as_json: bool, first: str = "", new: bool = False, hint: bool = True
 ) -> Outcome:
-    """Say what is true now, and what happens next. A `new` task also says what it is, and its id."""
+    """Print a task's current status and next steps. For a `new` task, also print its description and ID."""
     status = task if as_json else _status_of(session.client(), task)
     if not as_json:
         if not first and (status.get("summary") or {}).get("state") == "trouble":
-            first = "Accepted."  # the sentence is about the trouble then, and not about the request
+            first = "Accepted."  # the summary describes the problem and does not acknowledge the request
         sheet = add_answer(Sheet(stdout()), task, status, first)
         if new:
             what = fields_of(status.get("facts", ())).get("task")
             sheet.fields({"task": what, "policy": policy_words(task["policy"]), "id": task["task_id"]}, indent=2)
-        if not (hint and status.get("interrupted")):  # the hint has the same command
+        if not (hint and status.get("interrupted")):  # the hint shows the same command
             add_next_steps(sheet, status.get("summary"), status)
         sheet.print()
     if hint and task["status"] == TaskStatus.RUNNING:

@@ -1,4 +1,4 @@
-"""`shardlift route ...`, and what `shardlift upgrade` does if one upgrade is not enough."""
+"""The `shardlift route` commands, and the multi-hop case of `shardlift upgrade`."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ def abort(context: typer.Context, cluster: ClusterRef, as_json: AsJson = False) 
 
 
 def resolve_kind(client: Client, refs: Sequence[str], body: Document) -> UpgradeKind:
-    """Return how the service stores this upgrade. Each kind has its own route and its own response."""
+    """Determine whether the upgrade is a task, an upgrade path or a group. Each has its own endpoint and response."""
     hops = client.get("clusters", refs[0], states=False, to=body["image"]).get("hops_needed")
     if hops is None:  # an older server
         hops = 1
@@ -89,7 +89,7 @@ def check_path(client: Client, ref: str, body: Document) -> Document:
 
 
 def upgrade_by_path(session: Session, ref: str, body: Document, *, yes: bool, watch: bool, as_json: bool) -> Outcome:
-    """Show the upgrade path, and start it once the operator agrees."""
+    """Show the upgrade path, and start it once the operator confirms."""
     client = session.client()
     report = check_path(client, ref, body | {"rehearse": None})  # each hop is rehearsed when it starts
     if not as_json:
@@ -100,7 +100,7 @@ def upgrade_by_path(session: Session, ref: str, body: Document, *, yes: bool, wa
         findings = [finding for hop in hops for finding in list_findings(hop) if finding["severity"] == "block"]
         raise RefusedError(
             f"the upgrade path of {len(hops)} hops cannot start now",
-            tuple(map(Finding.from_dict, findings)) if as_json else (),  # a person has just read the findings
+            tuple(map(Finding.from_dict, findings)) if as_json else (),  # otherwise they were just printed
             remedy="fix the blocking issues, then run the command again",
         )
     if not yes and not _approved(report, as_json=as_json):
@@ -120,7 +120,7 @@ def upgrade_by_path(session: Session, ref: str, body: Document, *, yes: bool, wa
 
 
 def _approved(report: Document, *, as_json: bool) -> bool:
-    """Return the answer of the person at the terminal, False if there is none."""
+    """Prompt the user to confirm the hops. Return False if the session is not interactive."""
     if as_json or not at_terminal():
         return False
     return typer.confirm(f"Run these {len(report['hops'])} hops in order?", default=False, err=True)
@@ -139,7 +139,7 @@ def _how(ref: str, body: Document, report: Document, *, as_json: bool) -> int:
 
 
 def upgrade_command(ref: str, body: Document, last: str) -> str:
-    """Return the command for the upgrade that a request's body describes. `last`: a further flag."""
+    """Return the `shardlift upgrade` command that matches a request body, with one extra flag appended."""
     policy = body["policy"]
     valued = [
         *(("--via", one) for one in body["via"]),
@@ -163,7 +163,7 @@ def upgrade_command(ref: str, body: Document, last: str) -> str:
 
 
 def upgrade_path_words(document: Document) -> str:
-    """One line about it: `hop 2 of 3 to opensearch:3.4.0, RUNNING: waits for ...`."""
+    """Describe an upgrade path in one line, such as "hop 2 of 3 to opensearch:3.4.0, RUNNING: waiting for ..."."""
     hops = document["hops"]
     last = hops[-1]["to"] or hops[-1]["image_id"]
     waits = f": waiting for {document['waiting_for']}" if document["waiting_for"] else ""

@@ -1,4 +1,4 @@
-"""`shardlift check` and `shardlift upgrade`."""
+"""The `shardlift check` and `shardlift upgrade` commands."""
 
 from __future__ import annotations
 
@@ -139,7 +139,7 @@ def check(
     """
     client = client_of(context)
     body = _build_body(context, strategy, batch_size, via) | ({} if to is None else {"image": to})
-    if ":" in cluster:  # no name has one, and people forget https://
+    if ":" in cluster:  # names never contain a colon, and users often omit https://
         if rehearse:
             raise UsageError(
                 "a rehearsal requires access to the hosts",
@@ -159,7 +159,7 @@ def check(
             cluster, user=user, password_file=password_file, api_key_file=api_key_file, token_file=token_file,
             client_cert=client_cert, ca=ca, fingerprint=fingerprint, insecure=insecure,
         )  # fmt: skip
-        # This route rejects unknown fields, so an older server only sees those that have an effect.
+        # This endpoint rejects unknown fields. Omit unset options so that older servers accept the request.
         asked = access | {
             name: value for name, value in (body | {"canary": canary, "downtime": downtime}).items() if value
         }
@@ -185,18 +185,18 @@ def check(
 
 
 def _build_body(context: typer.Context, strategy: Strategy | None, batch_size: int, via: list[str] | None) -> Document:
-    """Return the part of the request that `check` and `upgrade` share. Each rule flag has the name of its parameter."""
+    """Build the request fields shared by `check` and `upgrade`. Rule flags are looked up by parameter name."""
     flags = {name: context.params[name] for name in RULE_FLAGS}
     return {"strategy": strategy, "batch_size": batch_size, "via": via or [], **flags}
 
 
 def _single_hop(body: Document) -> Document:
-    """Return the request without the fields that only an upgrade path has."""
+    """Return the request body without the fields that apply only to upgrade paths."""
     return {name: value for name, value in body.items() if name not in {"via", "reindex"}}
 
 
 def _print_check(client: Client, ref: str, body: Document, found: Document, path: Document | None) -> None:
-    """Print the check, or that of the upgrade path instead, and the command that begins the same upgrade."""
+    """Print the check result, or the upgrade path's if there is one, and the command that starts the upgrade."""
     cluster, shown = client.get("clusters", ref, states=False), path or found
     sheet = check_sheet(shown, cluster["name"])
     state = (shown.get("summary") or {}).get("state")
@@ -215,9 +215,9 @@ def _print_check(client: Client, ref: str, body: Document, found: Document, path
 
 
 def _no_target(client: Client, ref: str) -> UsageError:
-    """Return the error for an upgrade without --to. It lists the releases that one upgrade reaches."""
+    """Build the error for a missing --to option, listing the releases that a single upgrade can reach."""
     remedy = "add --to with a version from `shardlift image list`"
-    with suppress(ShardliftError):  # the wrong usage comes first
+    with suppress(ShardliftError):  # the usage error takes precedence
         kinds = (client.get("clusters", ref, "targets", upgrade_type=one) for one in ("cross", "same", "cross-engine"))
         found = [sorted(page["images"], key=lambda one: Version.parse(one["version"]), reverse=True) for page in kinds]
         images = [image for page in found for image in page]
@@ -268,7 +268,7 @@ def upgrade(
     With --downtime, this does a full-cluster restart, which `task rollback` can undo until you run `task finalize`.
     """
     session, client = session_of(context), client_of(context)
-    if ":" in cluster:  # no name has one. The URL is not repeated, because it may contain a password
+    if ":" in cluster:  # names never contain a colon. Do not echo the URL, which may contain a password
         raise NotFoundError(
             "`upgrade` takes the name of an adopted cluster, not a URL",
             remedy="run `shardlift cluster adopt NAME URL --ssh USER@`, which does not change the cluster, "

@@ -22,7 +22,10 @@ Options = Mapping[str, object]
 def check_url(
     client: Client, body: Document, file: Path | None, options: tuple[Options, Options], *, as_json: bool
 ) -> int:
-    """Print the check, and return the exit code. `options`: those for the credentials, and those for trust."""
+    """Check a cluster by URL, print the result and return the exit code.
+
+    `options` holds the command's credential options and TLS trust options.
+    """
     found = client.post("checks", body=body)
     path = found.get("route")
     found["ok"] = found["ok"] and (path is None or path["ok"])
@@ -41,7 +44,7 @@ def check_url(
 
 
 def _suggest_adoption(sheet: Sheet, found: Document, url: str, login: Options, trust: Options) -> None:
-    """Add the command that adopts containers or local nodes, with the same credentials."""
+    """Suggest the command that adopts the containers or local nodes with the same credentials."""
     name = re.sub(r"^[^A-Za-z]+|[^A-Za-z0-9._-]", "", found["cluster"])[:32] or "cluster"
     words: list[object] = [url, "--here"]
     lead, options = "The nodes run on this machine.", {**login, **trust}

@@ -1,4 +1,4 @@
-"""What `shardlift task rollback` and `shardlift task finalize` ask and answer."""
+"""Prompts and output of `shardlift task rollback` and `shardlift task finalize`."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from shardlift.text.readable import moment, release_name, size
 
 
 def begin_rollback(session: Session, ref: str, *, yes: bool, rehearse: bool) -> Document:
-    """Say what the rollback loses, have it confirmed, and return its task."""
+    """Show what a rollback would lose, prompt for confirmation, and return the new rollback task."""
     client = session.client()
     found = client.post("tasks", ref, "rollback", "checks")
     name, kept = found["cluster_name"], found["kept"]
@@ -29,12 +29,12 @@ def begin_rollback(session: Session, ref: str, *, yes: bool, rehearse: bool) -> 
     if not yes:
         require_name(name, f"Type {name} to roll back", "nothing was changed")
     skip = {} if rehearse else {"rehearse": False}  # older servers reject this field
-    # By the id of the upgrade: while the person has thought about it, `ref` may have come to mean another one.
+    # Use the upgrade's ID, because `ref` may resolve to a different task by the time the user confirms.
     return post_watched(client, name, "rollback", body={"confirm": name, **skip}, task=kept["task_id"])
 
 
 def finalize_upgrade(session: Session, ref: str, *, as_json: bool) -> None:
-    """Free the kept files, and say so."""
+    """Delete an upgrade's rollback data and print the result."""
     done = session.client().post("tasks", ref, "finalize")
     if as_json:
         print_json(done)

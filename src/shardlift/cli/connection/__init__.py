@@ -1,1 +1,1 @@
-"""How a command reaches the native API: a server, or the same application in this process."""
+"""Connections from the CLI to the native API, either over HTTP or in-process."""

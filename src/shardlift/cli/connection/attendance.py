@@ -1,8 +1,8 @@
-"""Finds out, without a server, whether any process is running a cluster's tasks.
+"""Detection, without a server, of whether any process is running a cluster's tasks.
 
-The cluster lease cannot tell: a runner releases it while a task waits, and a killed process leaves it behind. So each
-command that runs tasks also locks one byte of a file in the state directory. The kernel releases that lock with the
-process.
+The cluster lease is not enough: a runner releases it while a task waits, and a killed process leaves it behind. Each
+command that runs tasks therefore also locks one byte of a file in the state directory. The kernel releases that lock
+when the process exits.
 """
 
 from __future__ import annotations
@@ -24,7 +24,11 @@ _OFFSET_BYTES = 6
 
 
 class CommandAttendance(Attendance):
-    """Closing any descriptor of a file releases the process's POSIX locks on it, so this keeps a single one."""
+    """Detects other task runners through a shared lock file.
+
+    Keeps a single descriptor open, because closing any descriptor of a file releases all of the process's POSIX locks
+    on that file.
+    """
 
     def __init__(self, service: Service) -> None:
         self._service = service
@@ -32,7 +36,7 @@ class CommandAttendance(Attendance):
         self._own_cluster_id: str | None = None
 
     def announce(self, cluster_id: str) -> None:
-        """Show other commands that this process is running the cluster's tasks."""
+        """Signal to other commands that this process is running the cluster's tasks."""
         self._lock(cluster_id, fcntl.LOCK_SH)
         self._own_cluster_id = cluster_id
 
@@ -73,7 +77,7 @@ class CommandAttendance(Attendance):
 
 
 def _is_alive(owner: str | None) -> bool:
-    """Return whether the owner of a valid lease may be running, such as an earlier release or a remote command."""
+    """Return whether a valid lease's owner, such as an earlier release or a remote command, may still be running."""
     if owner is None:
         return False
     place, _, pid = owner.rpartition(":")

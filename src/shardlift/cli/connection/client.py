@@ -1,4 +1,4 @@
-"""The command line as a client of the native API. Standard library only, to start quickly."""
+"""The CLI's client for the native API. Uses only the standard library, to keep startup fast."""
 
 from __future__ import annotations
 
@@ -21,9 +21,9 @@ from shardlift.errors import ShardliftError, UsageError, error_of
 
 Document = dict[str, Any]
 
-_TIMEOUT_S = 60.0  # for the connection, and for each part of an answer
-_WORK_S = 1800.0  # the same for requests that change something: a server answers some only after all checks
-_SLOW_READS = ("/audit/verification", "/hosts")  # they read all records, or ask each host over SSH
+_TIMEOUT_S = 60.0  # for connecting, and for each read of the response
+_WORK_S = 1800.0  # for mutating requests, some of which return only after all checks have run
+_SLOW_READS = ("/audit/verification", "/hosts")  # these read all records, or query each host over SSH
 _ANSWER_MAX_BYTES = 256 * 2**20
 _PAGE = 100
 MEANWHILE_S = 1.0
@@ -32,29 +32,28 @@ _TRY_AGAIN = {HTTPStatus.TOO_MANY_REQUESTS, HTTPStatus.SERVICE_UNAVAILABLE}
 
 
 class Application(Protocol):
-    """The program that answers requests: a server, or the same program in this process."""
+    """A connection to the native API, served either by a server or by this process."""
 
     name: str
 
     def send(self, method: str, path: str, body: bytes | None) -> tuple[int, bytes]:
-        """Return status and body of the answer. Raises ShardliftError without one."""
+        """Send a request and return the response status and body. Raises ShardliftError if there is no response."""
 
     def send_slow(self, path: str, body: bytes, meanwhile: Callable[[], None]) -> tuple[int, bytes]:
-        """Send a POST as `send` does. Until its answer is there, call `meanwhile` each second; it may send, too."""
+        """Send a POST request, calling `meanwhile` every second until it returns. The callback may send requests."""
 
     def sleep(self, seconds: float) -> None:
-        """Let time pass for the application too."""
+        """Sleep, while allowing an in-process application to keep running."""
 
 
 class TryAgainError(ShardliftError):
-    """The same request may succeed a moment later."""
+    """A transient failure after which the request can be retried."""
 
 
 class Client:
-    """Sends requests to the native API. Every failure is a ShardliftError with a remedy.
+    """Client for the native API. Every failure is raised as a ShardliftError with a remedy.
 
-    If no server answers, or a busy one, the client repeats a request twice. It repeats only requests that change
-    nothing.
+    Read-only requests are retried twice if the server is unreachable or busy. Other requests are never retried.
     """
 
     def __init__(self, application: Application, deadline: Deadline | None = None) -> None:
@@ -62,7 +61,7 @@ class Client:
         self._deadline = deadline or Deadline()
 
     def get(self, *path: str, **query: object) -> Document:
-        """Return the document at `/api/v1/PATH`. A query of None is left out."""
+        """Fetch the document at `/api/v1/PATH`. Query parameters that are None are omitted."""
         if isinstance(wait_s := query.get("wait_s"), int) and wait_s:  # a long poll
             query["wait_s"] = math.ceil(self._deadline.limit(wait_s))
         for pause_s in _PAUSES_S:
@@ -76,7 +75,7 @@ class Client:
         return self._send("POST", path, query, body)
 
     def post_slow(self, *path: str, body: Mapping[str, object], meanwhile: Callable[[], None]) -> Document:
-        """Post what may take minutes, and call `meanwhile` each second until the answer is there."""
+        """Send a POST request that may take minutes, calling `meanwhile` every second until it returns."""
 
         def poll() -> None:
             self._deadline.limit(MEANWHILE_S)
@@ -94,7 +93,7 @@ class Client:
         return self._send("DELETE", path, query, None)
 
     def all(self, *path: str, page_size: int = _PAGE, **query: object) -> list[Document]:
-        """Return all items of a list that the server answers page by page. The last word of the path is their name."""
+        """Fetch all items of a paginated list. The last path segment names the response field that holds them."""
         items: list[Document] = []
         while True:  # ends with the last page
             page = self.get(*path, **query, start=len(items) + 1, limit=page_size)
@@ -123,7 +122,7 @@ class Client:
         return document
 
     def _refusal(self, status: int, document: Document) -> ShardliftError:
-        """Return the server's error as the same error here."""
+        """Convert an error response to the corresponding exception."""
         if status == HTTPStatus.UNAUTHORIZED:
             return UsageError(
                 f"{self._application.name} rejected the token",
@@ -148,14 +147,14 @@ class Client:
 
 
 class _NoRedirect(HTTPRedirectHandler):
-    """Another server must not receive the token."""
+    """Disables redirects, so that the token is never sent to another server."""
 
     def redirect_request(self, *_: object) -> None:
         return None
 
 
 class Server:
-    """A server, over HTTP. `own`: the server of this home, which no proxy can reach for us."""
+    """An HTTP connection to a server. `own` marks the state directory's local server, which bypasses proxies."""
 
     def __init__(
         self,
@@ -166,7 +165,7 @@ class Server:
         own: bool = False,
         sleep: Callable[[float], None] = time.sleep,
     ) -> None:
-        from shardlift.model.values.addresses import web_url  # noqa: PLC0415 - slow to import, and not for `--help`
+        from shardlift.model.values.addresses import web_url  # noqa: PLC0415 - would slow down `--help`
 
         try:
             self.name = web_url(url)
@@ -205,10 +204,10 @@ class Server:
         def send() -> None:
             try:
                 answer.set_result(self.send("POST", path, body))
-            except Exception as error:  # noqa: BLE001  (the waiting thread raises it)
+            except Exception as error:  # noqa: BLE001  (re-raised in the waiting thread)
                 answer.set_exception(error)
 
-        Thread(target=send, daemon=True).start()  # after Ctrl-C, the command ends without it
+        Thread(target=send, daemon=True).start()  # must not block the exit after Ctrl-C
         while not wait({answer}, MEANWHILE_S).done:
             meanwhile()
         return answer.result()
@@ -234,14 +233,14 @@ class Server:
 
 
 def patience_s(method: str, path: str) -> float:
-    """Return how long a server may stay silent after this request."""
+    """Return the socket timeout for a request, in seconds."""
     return _TIMEOUT_S if method == "GET" and not path.partition("?")[0].endswith(_SLOW_READS) else _WORK_S
 
 
 def _address(path: tuple[str, ...], query: Mapping[str, object]) -> str:
     try:
         address = "/".join(["/api/v1", *(quote(part, safe="") for part in path)])
-    except UnicodeEncodeError as error:  # a terminal can send any bytes
+    except UnicodeEncodeError as error:  # a terminal can send arbitrary bytes
         raise UsageError(
             f"{error.object!r} contains invalid Unicode characters", remedy="check your terminal's encoding"
         ) from None

@@ -12,7 +12,7 @@ TIMED_OUT = 6  # the exit code
 
 
 class Deadline:
-    """Raises KeyboardInterrupt once, like the first Ctrl-C. The cleanup that follows has no deadline."""
+    """A deadline that raises KeyboardInterrupt once, like a first Ctrl-C. The cleanup afterward is not limited."""
 
     def __init__(self) -> None:
         self.has_expired = False
@@ -25,7 +25,7 @@ class Deadline:
         self._end_s = math.inf
 
     def limit(self, wait_s: float) -> float:
-        """Return how much of this wait fits before the deadline. Raises KeyboardInterrupt if it has passed."""
+        """Cap a wait, in seconds, at the time remaining. Raises KeyboardInterrupt if the deadline has passed."""
         left_s = self._end_s - time.monotonic()
         if left_s <= 0:
             self.has_expired = True

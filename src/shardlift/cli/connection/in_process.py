@@ -1,4 +1,4 @@
-"""The application of `shardlift serve` inside a command, for a home that no server serves."""
+"""The server application embedded in a CLI command, for use when no server is running."""
 
 from __future__ import annotations
 
@@ -32,9 +32,9 @@ T = TypeVar("T")
 
 
 class InProcess:
-    """Answers requests as the server would answer the owner of the home.
+    """Handles API requests in this process, with the permissions of the state directory's owner.
 
-    The event loop runs only during a request or a `sleep`. So tasks make progress only while the command waits for
+    The event loop runs only during a request or a `sleep`, so tasks make progress only while the command waits for
     them.
     """
 
@@ -56,9 +56,10 @@ class InProcess:
             raise
 
     def _run(self, work: Coroutine[Any, Any, T]) -> T:
-        """Run the work to its end. Raise KeyboardInterrupt after Ctrl-C, also if the work ignores its cancellation.
+        """Run a coroutine to completion. Raises KeyboardInterrupt after Ctrl-C, even if it ignores cancellation.
 
-        `asyncio.Runner` loses Ctrl-C then: a part of the work may end at the moment at which it is cancelled.
+        `asyncio.Runner` would lose the Ctrl-C in that case, which can occur when part of the work finishes just as it
+        is canceled.
         """
         loop = self._runner.get_loop()
         task = loop.create_task(work)
@@ -68,7 +69,7 @@ class InProcess:
             pressed.set()
             loop.call_soon_threadsafe(task.cancel)
 
-        in_main = threading.current_thread() is threading.main_thread()  # only there can signals have handlers
+        in_main = threading.current_thread() is threading.main_thread()  # signal handlers need the main thread
         before = signal.signal(signal.SIGINT, interrupt) if in_main else None
         try:
             return loop.run_until_complete(task)
@@ -87,7 +88,7 @@ class InProcess:
             while not self._run(asyncio.wait({sent}, timeout=MEANWHILE_S))[0]:
                 meanwhile()
         finally:
-            if sent.cancel():  # after Ctrl-C, it undoes what it has begun
+            if sent.cancel():  # after Ctrl-C, wait for the request to undo its changes
                 self._run(asyncio.wait({sent}))
         return sent.result()
 
@@ -95,7 +96,7 @@ class InProcess:
         self._run(asyncio.sleep(seconds))
 
     def begin_work(self, cluster_id: str, kinds: Collection[JobKind]) -> None:
-        """Run the cluster's tasks from now on, and its jobs of these kinds."""
+        """Start running the cluster's tasks and its jobs of the given kinds."""
         self._attendance.announce(cluster_id)
         self._work = _Work(self._service, cluster_id, kinds)
         self._run(self._work.begin())
@@ -105,26 +106,26 @@ class InProcess:
             self._work.stop_jobs()
 
     def finish_work(self) -> None:
-        """Restore what ended tasks have changed."""
+        """Restore the settings that finished tasks have changed."""
         if self._work is not None:
             self._run(self._work.finish())
 
     def stop_work(self) -> None:
-        """Stop at once. A RUNNING task stays as it is, and the next process continues it."""
+        """Stop the runner immediately. A RUNNING task is left unchanged for the next process to resume."""
         if self._work is not None:
             self._run(self._work.stop())
             self._work = None
             self._attendance.withdraw()
 
     def close(self) -> None:
-        with suppress(KeyboardInterrupt):  # Ctrl-C a second time ends at once what is still open
+        with suppress(KeyboardInterrupt):  # a second Ctrl-C skips the remaining cleanup
             self.stop_work()
             self._run(self._open.aclose())
         self._runner.close()
 
 
 class _OnDemand:
-    """The app, which gets its routes when a request needs them. All of them would take more time than most commands."""
+    """An app that loads its routes on demand, because loading all of them takes longer than most commands."""
 
     def __init__(self, service: Service) -> None:
         self._app = bare_app(service)
@@ -133,11 +134,11 @@ class _OnDemand:
         self._server = service.settings.host, service.settings.port
 
     async def answer(self, method: str, address: str, body: bytes) -> tuple[int, bytes]:
-        """Return the status and the body. It calls the app itself, because an HTTP client is slow to import."""
+        """Return the response status and body. Calls the ASGI app directly, as HTTP clients are slow to import."""
         scope, routes = self._scope(method, address, len(body)), self._app.router.routes
         while self._parts and not any(route.matches(scope)[0] is Match.FULL for route in routes):
             routes.extend(import_module(self._parts.pop(0)).router.routes)
-        request: asyncio.Queue[Message] = asyncio.Queue()  # stays empty after the body: this client never leaves
+        request: asyncio.Queue[Message] = asyncio.Queue()  # empty after the body: this client never disconnects
         request.put_nowait({"type": "http.request", "body": body})
         sent: list[Message] = []
 

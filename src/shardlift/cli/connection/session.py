@@ -1,4 +1,4 @@
-"""One run of the command line: which application answers it, and the profile of this home."""
+"""The state of one CLI invocation: its API connection and the state directory's profile."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from shardlift.config.home import as_owner, default_home, home_named
 from shardlift.errors import ShardliftError, UsageError
 from shardlift.text.remedy import advise
 
-if TYPE_CHECKING:  # at run time they are imported where they are needed: most commands only ask a server
+if TYPE_CHECKING:  # imported lazily at run time, because most commands only query a server
     from collections.abc import Collection
 
     from shardlift.cli.connection.in_process import InProcess
@@ -34,10 +34,10 @@ _USUAL_VARIABLES = {"SHARDLIFT_HOME", "SHARDLIFT_URL", "SHARDLIFT_TOKEN", "SHARD
 
 
 class Home:
-    """Sends requests to the server of this home. While none runs, this process answers them itself.
+    """Sends requests to the state directory's server, or handles them in-process if no server is running.
 
-    Once this process has begun to do so, it stays with that: it may hold the lease of a cluster. `alone`: this process
-    answers from the beginning.
+    Once it handles requests in-process, it never switches back, because it may hold a cluster lease. With `alone`, it
+    handles them in-process from the start.
     """
 
     name = "the local server"
@@ -49,7 +49,7 @@ class Home:
         self._cluster: tuple[str, Collection[JobKind]] | None = None
 
     def served(self) -> bool:
-        """Return whether a server does the work."""
+        """Return whether a server is running for the state directory."""
         return own_server(self._folder) is not None
 
     @property
@@ -71,7 +71,7 @@ class Home:
 
     @contextmanager
     def working(self, cluster_id: str, kinds: Collection[JobKind] = ()) -> Iterator[None]:
-        """Run the cluster's tasks while no server does, and its jobs of these kinds."""
+        """Run the cluster's tasks and its jobs of the given kinds during the context, unless a server runs them."""
         self._cluster = (cluster_id, kinds)
         try:
             if self._here is not None:
@@ -83,7 +83,7 @@ class Home:
             self.stop_work()
 
     def stop_work(self) -> None:
-        """Stop immediately. A RUNNING task stays as it is, and the next process continues it."""
+        """Stop the runner immediately. A RUNNING task is left unchanged for the next process to resume."""
         self._cluster = None
         if self._here is not None:
             self._here.stop_work()
@@ -104,33 +104,32 @@ class Home:
             from shardlift.cli.connection.in_process import InProcess  # noqa: PLC0415 - slow to import
 
             self._here = InProcess()
-            if self._cluster is not None:  # the server has ended meanwhile
+            if self._cluster is not None:  # the server has exited in the meantime
                 say(HERE)
                 self._here.begin_work(*self._cluster)
         return self._here
 
 
 class Session:
-    """One run of the command line. `application` answers all requests, by default --url or the home."""
+    """The state of one CLI invocation. `application` defaults to the server at --url, or the local connection."""
 
     def __init__(self, application: Application | None = None) -> None:
         self.url: str | None = None
         self.verbose = False
         self.until_approval = False
         self.deadline = Deadline()
-        self.is_terminated = False  # it has received SIGTERM
-        self.is_stopping = False  # it is bringing nodes back before it exits
-        self.works_here = False  # it has said so; a group has several paths
+        self.is_terminated = False  # SIGTERM was received
+        self.is_stopping = False  # waiting for stopped nodes to rejoin before exiting
+        self.works_here = False  # prints the notice only once, even for a group with several paths
         self._application = application
 
     @property
     def folder(self) -> Path:
-        """Return the home."""
         given = os.environ.get("SHARDLIFT_HOME")
         return home_named(given) if given else default_home()
 
     def client(self, *, alone: bool = False) -> Client:
-        """Return a client of the server at --url, or of this home. Raises UsageError without a token for that URL."""
+        """Return an API client for --url or the state directory. Raises UsageError if the URL has no token."""
         if self._application is None:
             _warn_of_misspelled()
             self._application = Home(self.folder, alone=alone) if self.url is None else self._server(self.url)
@@ -142,7 +141,7 @@ class Session:
 
     @contextmanager
     def working(self, cluster_id: str, kinds: Collection[JobKind] = ()) -> Iterator[None]:
-        """Run the cluster's tasks while no server does (see `Home.working`)."""
+        """Run the cluster's tasks during the context, unless a server runs them. See `Home.working`."""
         with self._application.working(cluster_id, kinds) if isinstance(self._application, Home) else nullcontext():
             yield
 
@@ -152,12 +151,12 @@ class Session:
         return isinstance(self._application, Home) and self._application.is_in_process
 
     def stop_work(self) -> None:
-        """See `Home.stop_work`."""
+        """Stop the in-process runner immediately, if there is one."""
         if isinstance(self._application, Home):
             self._application.stop_work()
 
     def stop_jobs(self) -> None:
-        """See `Home.stop_jobs`."""
+        """Stop running jobs in this process, so that an upgrade path starts no further hop."""
         if isinstance(self._application, Home):
             self._application.stop_jobs()
 
@@ -171,15 +170,15 @@ class Session:
             profile = stored_credentials(self.folder)
             from shardlift.model.values.addresses import web_url  # noqa: PLC0415 - as above
 
-            with suppress(ValueError):  # `Server` explains it
+            with suppress(ValueError):  # `Server` reports an invalid URL
                 url = web_url(url)
-            if profile is None or profile.url.rstrip("/") != url:  # other servers must not see it
+            if profile is None or profile.url.rstrip("/") != url:  # never send the token to another server
                 raise UsageError(
                     f"no token is set for {url}",
                     remedy="set SHARDLIFT_TOKEN to the token that `shardlift credentials` shows on the server",
                 )
             token = profile.token
-        if not token.isascii() or not token.isprintable():  # http.client would put it into its error, and so into a log
+        if not token.isascii() or not token.isprintable():  # http.client's error would leak the token into logs
             raise UsageError(
                 "the token contains invalid characters, such as a line break",
                 field="SHARDLIFT_TOKEN",
@@ -195,7 +194,7 @@ class Session:
 
 
 def _warn_of_misspelled() -> None:
-    """Warn about SHARDLIFT_HOM, with which a command would ask the server of another home."""
+    """Warn about misspelled variables such as SHARDLIFT_HOM, which would silently select the wrong server."""
     if any(name.startswith("SHARDLIFT_") and name not in _USUAL_VARIABLES for name in os.environ):
         from shardlift.config.settings import warn_of_unknown  # noqa: PLC0415 - slow to import, and rarely needed
 
@@ -209,12 +208,12 @@ def session_of(context: typer.Context) -> Session:
 
 
 def client_of(context: typer.Context, *, alone: bool = False) -> Client:
-    """Return the client of this run (see `Session.client`)."""
+    """Return the API client of the current CLI session."""
     return session_of(context).client(alone=alone)
 
 
 def refuse_url(context: typer.Context) -> None:
-    """Raise UsageError for --url: the command works on this machine only."""
+    """Raise UsageError if --url is set, for commands that only work locally."""
     url = session_of(context).url
     if url is not None:
         raise UsageError(
@@ -226,7 +225,7 @@ def refuse_url(context: typer.Context) -> None:
 
 
 def stored_credentials(folder: Path) -> Credentials | None:
-    """Return the profile of the home, None if there is none yet. Raise UsageError if its file cannot be used."""
+    """Load the state directory's profile, or return None if there is none. Raises UsageError if it is unusable."""
     from shardlift.service.home.profile import profile_of  # noqa: PLC0415 - slow to import, needed by few commands
 
     with as_owner(folder):
@@ -240,7 +239,7 @@ def make_early_timeout(session: Session) -> ShardliftError:
 
 
 def next_step(session: Session, command: str) -> str:
-    """Return the next command for a person who has just started a task. `command` follows the task."""
+    """Return a hint on how to follow a newly started task with `command`."""
     if session.served():
         return advise("follow it with `{}`", command)
     return advise(

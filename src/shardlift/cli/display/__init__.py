@@ -1,1 +1,1 @@
-"""What the terminal shows: tables, progress and questions."""
+"""Terminal output: tables, progress displays and prompts."""

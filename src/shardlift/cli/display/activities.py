@@ -1,4 +1,4 @@
-"""A request that takes minutes, and what each host does for it meanwhile, on stderr."""
+"""Per-host progress display on stderr for long-running requests."""
 
 from __future__ import annotations
 
@@ -14,18 +14,18 @@ from shardlift.errors import ShardliftError
 from shardlift.text.readable import counted, duration
 
 _LIVE_MAX = 10
-_QUIET_S = 1.0  # a quick answer needs no sign of work
+_QUIET_S = 1.0  # fast requests need no spinner
 
 
 def post_watched(client: Client, cluster: str, *path: str, body: Mapping[str, object], task: str = "") -> Document:
-    """Post to the cluster, or to this task of it, and return the answer."""
+    """Post to a cluster or one of its tasks, showing host activity until the response arrives."""
     view = ActivityView(cluster, logs=not can_redraw())
     only_checks = path[-1] == "checks"
     if view.logs and not only_checks:
         log(f"checking {cluster} ...")
 
     def refresh() -> None:
-        with suppress(ShardliftError):  # an older server has no such list
+        with suppress(ShardliftError):  # not supported by older servers
             view.show(client.get("clusters", cluster, "activities")["activities"])
 
     with nullcontext() if view.logs else Screen(view.draw):
@@ -36,7 +36,10 @@ def post_watched(client: Client, cluster: str, *path: str, body: Mapping[str, ob
 
 
 class ActivityView:
-    """A terminal shows what runs, and one line stays. `logs`: a line when a piece of work begins, and when it ends."""
+    """A live view of host activity that leaves a one-line summary behind.
+
+    With `logs`, it instead prints a line when each activity starts and ends.
+    """
 
     def __init__(self, cluster: str, *, logs: bool) -> None:
         self.logs = logs
@@ -46,7 +49,7 @@ class ActivityView:
         self._said: set[tuple[int, bool]] = set()
 
     def show(self, activities: list[Document]) -> None:
-        self._last = activities or self._last  # the list is empty just before the answer arrives
+        self._last = activities or self._last  # the list is empty just before the response arrives
         for number, one in enumerate(activities if self.logs else ()):
             if (number, one["ended"]) not in self._said:
                 self._said.add((number, one["ended"]))
@@ -54,7 +57,7 @@ class ActivityView:
                 log(f"{one['node']}: {one['what']}{took}")
 
     def end(self, done: str) -> None:
-        """The answer is there, so all work has ended since the last look."""
+        """Mark all activities as finished once the response has arrived, and print the summary line."""
         self.show([one | {"ended": True} for one in self._last])
         if self._last and not self.logs:
             sheet, hosts = Sheet(stderr()), counted(len({one["node"] for one in self._last}), "host")

@@ -1,4 +1,4 @@
-"""The one view of a check: by URL, of a cluster, of an upgrade path, of a restart, a replacement or a move."""
+"""Rendering of check results for URLs, clusters, upgrade paths, restarts, replacements and moves."""
 
 from __future__ import annotations
 
@@ -16,9 +16,10 @@ from shardlift.text.remedy import list_findings
 
 
 def check_sheet(report: Document, cluster: str, *, reindex: bool = False) -> Sheet:
-    """Return verdict, findings, plan and facts. `report`: of a check, or of an upgrade path with its `hops`.
+    """Render the verdict, findings, plan and facts of a check, or of an upgrade path with its `hops`.
 
-    `reindex`: Shardlift rebuilds old indices between the hops. An older server sends neither summary nor rules.
+    `reindex` means that Shardlift rebuilds old indices between the hops. Older servers send neither a summary nor the
+    rules.
     """
     summary, hops = report.get("summary") or {}, report.get("hops") or [report]
     state = summary.get("state", "ok") if report["ok"] or summary.get("state") == "ok" else "block"
@@ -27,7 +28,7 @@ def check_sheet(report: Document, cluster: str, *, reindex: bool = False) -> She
         add_remedy(sheet, summary["detail"], summary.get("detail_commands"), indent=2)
     for refusal in report.get("refused", ()):
         sheet.text(refusal, indent=2, lead="Not read: ", hang=4)
-    if report["ok"] or state != "ok":  # otherwise all nodes run the target, which the verdict has said
+    if report["ok"] or state != "ok":  # otherwise the verdict already reports that all nodes run the target
         to_mind = {step["rule"] for step in summary.get("steps", ())}
         add_findings(sheet, (one for hop in hops for one in list_findings(hop)), cluster=cluster, to_mind=to_mind)
     _add_file_changes(sheet, report.get("file_changes", ()))
@@ -42,14 +43,14 @@ def check_sheet(report: Document, cluster: str, *, reindex: bool = False) -> She
 
 
 def verdict_of(report: Document) -> str:
-    """Return the verdict of a check as one sentence. An older server only says whether something blocks."""
+    """Return a check's verdict as one sentence. Older servers report only whether it passed."""
     if summary := report.get("summary"):
         return f"{summary['sentence']}."
     return "All checks passed." if report["ok"] else "A check failed."
 
 
 def facts_of(summary: Document) -> dict[str, str]:
-    """Return each fact of a verdict as one text, by its label."""
+    """Return a summary's facts as a mapping from label to text."""
     return {one["label"]: ". ".join(filter(None, (one["answer"], one["why"]))) for one in summary.get("facts", ())}
 
 

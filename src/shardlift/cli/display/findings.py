@@ -1,4 +1,4 @@
-"""Findings for a person: the reason and its rule, then the subjects, the evidence and the remedy."""
+"""Terminal rendering of findings: the reason and rule ID, then the subjects, evidence and remedy."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from shardlift.text.readable import folded, merge_repeats
 from shardlift.text.remedy import split_at_commands
 
 _INDENT = 4
-_RULE_COLUMN_MAX = 100  # further right, the eye loses the line
+_RULE_COLUMN_MAX = 100  # any further right is hard to read
 _MARK = 2  # columns
 _CODE_OR_REQUEST = re.compile(r"`(?P<code>[^`]+)`|\b(?:PUT|POST|DELETE) [\w%.,*/?=&:~-]+")
 _ENGINES = ("opensearch", "elasticsearch")
@@ -26,7 +26,7 @@ _ENGINES = ("opensearch", "elasticsearch")
 def add_findings(
     sheet: Sheet, findings: Iterable[Mapping[str, Any]], *, cluster: str = "", to_mind: Collection[str] = ()
 ) -> Sheet:
-    """Add the findings, those that block first. `to_mind`: the rules whose warnings the verdict asks to act on."""
+    """Add findings to the output, blocking ones first. `to_mind` lists the rules whose warnings require action."""
 
     def state(found: Mapping[str, str]) -> str:
         return "needs_operator" if found["severity"] == "warn" and found["rule"] in to_mind else found["severity"]
@@ -42,7 +42,7 @@ def add_findings(
 
 
 def add_remedy(sheet: Sheet, remedy: str, commands: Sequence[str] | None = None, *, indent: int) -> Sheet:
-    """Add a text with each command on its own line. `commands`: None if the record does not list them."""
+    """Add a remedy, with each command on its own line. If `commands` is None, detect them in the text."""
     if commands is None:
         commands = [part for part, to_copy in parts_to_copy(remedy) if to_copy]
     for part, is_command in split_at_commands(remedy, commands):
@@ -54,13 +54,13 @@ def add_remedy(sheet: Sheet, remedy: str, commands: Sequence[str] | None = None,
 
 
 def parts_to_copy(words: str) -> Iterator[tuple[str, bool]]:
-    """Yield each part of a remedy, and whether it is one to copy. Only for older servers, which list no commands."""
+    """Split a remedy into (text, is_command) pairs. Only needed for older servers, which do not list commands."""
     done = at = 0
     while found := _CODE_OR_REQUEST.search(words, at):
         code = found["code"]
         at = found.end() if code else found.start() + len(found[0].rstrip(".,:"))
         if code and code.count(" ") <= 1 and not code.startswith("shardlift "):
-            continue  # two words, such as `task approve`, only name a command
+            continue  # two words, such as `task approve`, are only a command's name
         if not code and words.startswith(" {", at):
             with suppress(ValueError, RecursionError):
                 at = json.JSONDecoder().raw_decode(words, at + 1)[1]
@@ -71,7 +71,7 @@ def parts_to_copy(words: str) -> Iterator[tuple[str, bool]]:
 
 
 def _title(sheet: Sheet, state: str, reason: str, rule: str) -> None:
-    """Add the reason, with the name of the rule at the right edge of its first line."""
+    """Add a finding's reason, with the rule ID right-aligned on the first line."""
     lead = Text.assemble(sheet.mark(state), " ")
     if not sheet.console.is_terminal:
         sheet.text(f"{reason}  [{rule}]", lead=lead)
@@ -88,7 +88,7 @@ def _title(sheet: Sheet, state: str, reason: str, rule: str) -> None:
 
 
 def _capital(words: str, subject: str) -> str:
-    """Return the words with a capital letter, unless they begin with a name."""
+    """Capitalize the text, unless it starts with a name."""
     first = words.partition(" ")[0]
     is_name = not first.rstrip(",:;").isalpha() or first in _ENGINES or first in subject.split(", ")
     return words if is_name else words[:1].upper() + words[1:]

@@ -1,4 +1,4 @@
-"""Keeps a task up to date for a view, at a cost for the server that does not depend on how fast the task changes."""
+"""Polling of a task for display, with a server load that does not depend on how fast the task changes."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ from shardlift.model.wait import FOR_PEOPLE
 from shardlift.text.readable import duration
 
 WAIT_S, _SUMMARY_S = 10, 5
-# The server needs time for each node to compute an ETA, more for a summary, and does the upgrade with the same thread.
+# Computing an ETA costs the server time per node, and a summary costs more. Both use the thread that runs the upgrade.
 _REST_PER_NODE_S, _REST_MAX_S, _SUMMARY_PER_NODE_S = 0.002, 2.0, 0.02
 
 
 class Followed:
-    """A task as it was last seen. `nodes`: their sub-steps, in plan order.
+    """The last known state of a task. `nodes` maps each node to its sub-steps, in plan order.
 
-    `summary` and `live` are empty until they are asked for, and from an older server. Another thread may read all this.
+    `summary` and `live` are empty until fetched, and always with older servers. Another thread may read all attributes.
     """
 
     def __init__(self, task: Document) -> None:
@@ -48,7 +48,7 @@ class Followed:
 
     @property
     def waits_for_people(self) -> str:
-        """Return the kind of a wait that never ends by itself, or an empty text."""
+        """The kind of operator action that the task is waiting for, or an empty string."""
         kind: str = (self.task.get("waits") or {}).get("kind", "")
         return kind if kind in FOR_PEOPLE else ""
 
@@ -62,7 +62,7 @@ class Followed:
         return changed
 
     def update(self, task: Document) -> None:
-        """Take a newer state, which may lack the sub-steps that have not changed."""
+        """Merge a newer task state, which may omit unchanged sub-steps."""
         for row in task["steps"]:
             rows = self.nodes[row["node"]]
             at = next(at for at, old in enumerate(rows) if old["order"] == row["order"])
@@ -72,13 +72,13 @@ class Followed:
         self.task = task
 
     def wait(self, client: Client, *, rest: bool = True, wait_s: int = WAIT_S) -> None:
-        """Wait for the next change. `rest`: a large task may change several times in between."""
+        """Wait for the task to change. `rest` throttles polling, so a large task's changes may be combined."""
         if rest:
             client.sleep(min(self.task["nodes_total"] * _REST_PER_NODE_S, _REST_MAX_S))
         self.update(self._ask(client, wait_s=wait_s))
 
     def summary_in_s(self) -> float:
-        """Return when the summary is due: soon after the task has taken a turn, and else now and then."""
+        """Return the seconds until the next summary refresh: soon after a relevant change, otherwise periodic."""
         rest_s, turn = self.task["nodes_total"] * _SUMMARY_PER_NODE_S, self._turn()
         if self._summary_of is None or turn[0] != self._summary_of[0]:
             return 0
@@ -86,7 +86,7 @@ class Followed:
         return max(due_s - time.monotonic(), 0)
 
     def ask_summary(self, client: Client) -> None:
-        """A view goes on without it if the server cannot make it."""
+        """Fetch the task's summary. On a server error, clear it so that the view continues without one."""
         try:
             task = self._ask(client, wait_s=0, summary=True)
         except ShardliftError:
@@ -103,14 +103,14 @@ class Followed:
         )
 
     def _turn(self) -> tuple[object, ...]:
-        """Return what changes the summary. The first part concerns a person, and cannot wait."""
+        """Return the task fields that affect the summary. A change in the first item needs an immediate refresh."""
         task = self.task
         asks = task["waits"]["reason"] if self.waits_for_people else ""
         urgent = (task["status"], asks, task.get("paused"), task["aborting"])
         return urgent, task.get("phase"), task["nodes_completed"], task.get("away_nodes")
 
     def away(self, node: str) -> str:
-        """Return how long a node took from its stop to its start. Empty if a person or a retry came between."""
+        """Format the time from a node's stop to its start. Empty if it included manual work or a retry."""
         rows = self.nodes[node][SubStep.NODE_SHUTDOWN : SubStep.CLUSTER_REJOIN]
         by_hand = self.task.get("policy", {}).get("by_hand")
         if by_hand or not rows or any(row["attempts"] > 1 or row["status"] != StepStatus.SUCCESS for row in rows):
@@ -119,14 +119,14 @@ class Followed:
 
 
 def is_done(row: Document) -> bool:
-    """The last sub-step of a task is RUNNING until the task ends."""
+    """Return whether a sub-step's work is done. A task's last sub-step stays RUNNING until the task ends."""
     return row["status"] == StepStatus.SUCCESS or (
         row["status"] == StepStatus.RUNNING and WORK_DONE_AT in row["progress"]
     )
 
 
 def between(begin: str | None, end: str | None) -> str:
-    """Return the time from one moment of the API to another, or else until now."""
+    """Format the duration between two API timestamps. The end defaults to now."""
     if begin is None:
         return ""
     last = datetime.fromisoformat(end) if end else datetime.now(UTC)

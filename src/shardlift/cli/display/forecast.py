@@ -1,4 +1,4 @@
-"""The plan of a check in one line for each node. In a large cluster, similar nodes share a line."""
+"""Rendering of a check's plan, with one line per node. In a large cluster, similar nodes share a line."""
 
 from __future__ import annotations
 
@@ -9,14 +9,14 @@ from shardlift.cli.connection.client import Document
 from shardlift.cli.display.layout import Sheet
 from shardlift.text.readable import counted, size, some
 
-_EACH_MAX = 12  # nodes
-_RUN_MIN = 3  # nodes that are worth a common line
+_EACH_MAX = 12
+_RUN_MIN = 3  # fewest nodes that share a line
 _TARGETS_MAX = 2
 _KIND = ("canary", "repair", "elected", "drained", "fresh_data")
 
 
 def add_plan(sheet: Sheet, check: Document, title: str = "Plan") -> Sheet:
-    """Add the dry run of a check or a hop. If a finding blocks, it lacks the `plan`, and so says less."""
+    """Add the dry run of a check or hop. A blocked check has no `plan`, so it shows less detail."""
     if restart := check.get("downtime_forecast"):
         return _add_downtime(sheet, [node["name"] for node in restart["nodes"]], f"{title} with --downtime")
     forecast, plan = check.get("forecast"), check["plan"]
@@ -51,7 +51,7 @@ def _extent(nodes: Sequence[Document], strategy: str) -> str:
 
 
 def _runs(nodes: Sequence[Document]) -> Iterator[Sequence[Document]]:
-    """Yield the nodes of each line. The first node always has its own."""
+    """Yield the groups of nodes that share a line. The first node always has its own line."""
     for _, similar in groupby(nodes, lambda node: (node is nodes[0], *map(node.get, _KIND))):
         run = list(similar)
         yield from [run] if len(nodes) > _EACH_MAX and len(run) >= _RUN_MIN else ([node] for node in run)
@@ -66,7 +66,7 @@ def _who(run: Sequence[Document]) -> str:
 
 
 def _fate(run: Sequence[Document]) -> Iterator[str]:
-    """Yield what happens to these nodes, and to the sum of their copies."""
+    """Yield phrases that describe what happens to a group of nodes and their shard copies."""
     first, each = run[0], "each " * (len(run) > 1)
 
     def copies(field: str, one: str, many: str, size_field: str = "") -> Iterator[str]:

@@ -10,7 +10,7 @@ from typing import Self
 
 
 class Hangup:
-    """While it is entered, the first SIGHUP discards all further output, and raises KeyboardInterrupt."""
+    """Context manager in which the first SIGHUP discards all further output and raises KeyboardInterrupt."""
 
     def __init__(self) -> None:
         self.happened = False
@@ -27,7 +27,10 @@ class Hangup:
             signal.signal(signal.SIGHUP, signal.SIG_IGN if self.happened else signal.SIG_DFL)
 
     def explains(self, error: BaseException) -> bool:
-        """Return whether the error means that nobody reads the output. A write can fail before the signal arrives."""
+        """Return whether the terminal has closed, detaching from it if `error` is a failed write.
+
+        A write can fail before SIGHUP arrives.
+        """
         cause = error.__context__ if isinstance(error, SystemExit) else error  # Rich exits after a broken pipe
         if isinstance(cause, OSError) and cause.errno in {errno.EIO, errno.EPIPE}:
             self._detach()

@@ -1,4 +1,4 @@
-"""Ctrl-C, SIGTERM, a timeout or a closed terminal while a command runs a task itself. None leaves a node stopped."""
+"""Handling of Ctrl-C, SIGTERM, timeouts and hangups while a command runs a task, so that no node is left stopped."""
 
 from __future__ import annotations
 
@@ -27,10 +27,10 @@ _UNATTENDED_POLL_S = 0.5
 
 @contextmanager
 def working(session: Session, cluster_id: str, *, path: bool = False) -> Iterator[None]:
-    """Run the cluster's tasks while no server does. After an interruption, bring stopped nodes back first.
+    """Run the cluster's tasks unless a server does, and wait for stopped nodes to rejoin if interrupted.
 
-    A second Ctrl-C ends this immediately. If the terminal closes, the task continues until it ends or needs an
-    operator. Then this raises KeyboardInterrupt.
+    A second Ctrl-C exits immediately. If the terminal closes, the task continues until it ends or needs an operator. In
+    each case, KeyboardInterrupt is raised afterward.
     """
     with Hangup() as hangup:
         try:
@@ -43,9 +43,9 @@ def working(session: Session, cluster_id: str, *, path: bool = False) -> Iterato
                 else:
                     return
         except KeyboardInterrupt:
-            if session.is_stopping:  # the second Ctrl-C; the first can also come while the runner starts or finishes
+            if session.is_stopping:  # second Ctrl-C; the first can also arrive while the runner starts or finishes
                 raise
-        # The runner can stop another node between the last poll and its own end. Only now is the journal final.
+        # The runner may stop another node between the last poll and its own shutdown, so check the final journal.
         while not session.served() and _has_away_nodes(session.client(), cluster_id):
             with session.working(cluster_id):
                 _wind_down(session, cluster_id, hangup)
@@ -84,9 +84,9 @@ def _makes_progress(task: Document) -> bool:
 def report_interruption(
     session: Session, cluster_id: str | None, again: str, end: str, read: Callable[[], Document]
 ) -> Outcome:
-    """Say what the interruption has left. The command `again` follows the task, and `end` aborts it.
+    """Report the state of an interrupted task, with the commands to continue and abort it.
 
-    `read` returns the document for --json, which only a timeout prints.
+    `read` returns the document for --json, which is printed only after a timeout.
     """
     if not session.deadline.has_expired:
         say(_describe_rest(session, cluster_id, again, end))
@@ -121,10 +121,10 @@ def _describe_rest(session: Session, cluster_id: str | None, again: str, end: st
 
 
 def _bring_back(session: Session, cluster_id: str, hangup: Hangup) -> None:
-    """Follow the task until its nodes have rejoined, or it needs an operator. The terminal may close meanwhile."""
+    """Follow the task until its nodes have rejoined or it needs an operator, even if the terminal closes."""
     had_closed = hangup.happened
     try:
-        with suppress(ShardliftError):  # an error of the view must not abandon the node
+        with suppress(ShardliftError):  # a display error must not leave the node stopped
             _follow_until_rejoined(session, cluster_id)
         while not session.served() and _has_away_nodes(session.client(), cluster_id):
             session.client().sleep(_UNATTENDED_POLL_S)
@@ -142,7 +142,7 @@ def _follow_until_rejoined(session: Session, cluster_id: str) -> None:
             return
         again = "" if session.is_terminated or session.deadline.has_expired else " again"
         say(f"Bringing {some(names)} back into the cluster first. Press Ctrl-C{again} to stop immediately")
-        # No summary and no rest: the work goes on meanwhile, and must not reach the next node.
+        # Skip summaries and throttling: the task keeps running, and must not reach the next node.
         followed = Followed(tasks[0])
         lines = None if can_redraw() else TaskLog(followed, verbose=session.verbose)
         with nullcontext() if lines else Screen(TaskView(followed).draw):
@@ -164,7 +164,7 @@ def _newest(client: Client, cluster_id: str) -> list[Document]:
 
 
 def _away(client: Client, task: Document) -> list[str]:
-    """Return the nodes that the task has stopped, and will bring back without an operator."""
+    """Return the nodes that the task has stopped and will restart without an operator."""
     if not _makes_progress(task):
         return []
     if task.get("automatic"):
@@ -174,7 +174,7 @@ def _away(client: Client, task: Document) -> list[str]:
 
 
 def _list_stopped_earlier(client: Client, task: Document) -> list[str]:
-    """Return the nodes that a killed process has stopped. A repeated shutdown does not record that at first."""
+    """Return the nodes that a killed process stopped, which the retried shutdown has not recorded yet."""
     repeated = {row["node"] for row in task["steps"] if row["order"] == SubStep.NODE_SHUTDOWN and row["attempts"] > 1}
     due = {name for name, why in task["away_nodes"].items() if why == Absence.DUE} & repeated
     nodes = client.get("tasks", task["task_id"], "status")["nodes"] if due else ()
@@ -182,7 +182,7 @@ def _list_stopped_earlier(client: Client, task: Document) -> list[str]:
 
 
 def _of_failed_upgrade(back: Document) -> list[str]:
-    """Its nodes are down before the rollback has touched them."""
+    """Return all nodes of an unfinished automatic rollback, since the failed upgrade has already stopped them."""
     return [name for batch in back["batches"] for name in batch] if back["status"] != TaskStatus.SUCCESS else []
 
 

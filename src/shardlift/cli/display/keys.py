@@ -1,4 +1,4 @@
-"""A question that one key answers, while the command goes on with its work."""
+"""Non-blocking keyboard input for single-key prompts."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ from typing import IO, Any
 from shardlift.cli.display.screen import before_signals, in_background
 
 _QUIET_S = 0.5
-_LOCAL_MODES, _CHARACTERS = 3, 6  # places in the attributes of a terminal
+_LOCAL_MODES, _CHARACTERS = 3, 6  # indices into the termios attribute list
 
 
 class Keys:
-    """Reads a terminal. `ready`: the question may be shown.
+    """Reads single key presses from a terminal. `ready` is true once the prompt can be shown.
 
-    Only a key counts that comes alone, after the question and after a moment without keys. So nothing answers that
-    was typed ahead or pasted, and neither does a word that somebody types for the shell.
+    A key is accepted only if it arrives alone, after the prompt and after a short idle period. This ignores type-ahead,
+    pasted text and words that were meant for the shell.
     """
 
     def __init__(self, file: IO[str], quiet_s: float) -> None:
@@ -31,8 +31,11 @@ class Keys:
         self._last_key_s = 0.0
 
     def pressed(self) -> str:
-        """Return the key that counts, in lower case, or nothing. It does not wait: call it several times a second."""
-        with suppress(OSError, termios.error):  # the terminal has gone
+        """Return the pressed key in lowercase, or an empty string.
+
+        Does not block, so call it several times a second.
+        """
+        with suppress(OSError, termios.error):  # the terminal has closed
             if not in_background(self.file):
                 return self._read()
         self.ready = False
@@ -55,7 +58,7 @@ class Keys:
         return ""
 
     def restore(self) -> None:
-        """Give the terminal its modes back. Keys that were meant for the question do not reach the shell."""
+        """Restore the terminal modes, and discard pending input so that it does not reach the shell."""
         usual, self._usual, self.ready = self._usual, None, False
         if usual is not None and not in_background(self.file):
             with suppress(termios.error):
@@ -64,7 +67,7 @@ class Keys:
 
 @contextmanager
 def listening(file: IO[str], quiet_s: float = _QUIET_S) -> Iterator[Keys]:
-    """Restore the terminal however the block or the process ends."""
+    """Yield a key reader, and restore the terminal on exit or when a signal arrives."""
     keys = Keys(file, quiet_s)
     with before_signals(keys.restore):
         try:

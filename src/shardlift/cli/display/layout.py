@@ -1,8 +1,8 @@
-"""Lines that fit a terminal: text wraps below its own column, and a narrow table drops its least important column.
+"""Terminal layout: text wraps within its column, and narrow tables drop their least important columns.
 
-What people copy is never cut or broken: a command, a request, or one long word such as a URL. A pipe has no width, so
-there a paragraph or a row is one line. Tenants, engines and hosts choose many of the values. So every text passes
-`printable` here, and none is read as Rich markup.
+Text that users copy is never truncated or wrapped: commands, requests and long words such as URLs. A pipe has no width,
+so each paragraph or row is a single line there. Many values come from tenants, engines and hosts, so all text is passed
+through `printable` and never interpreted as Rich markup.
 """
 
 from __future__ import annotations
@@ -20,8 +20,8 @@ from shardlift.text.remedy import get_commands, split_at_commands
 
 PIPE_WIDTH = 10_000
 _GAP = "  "
-_WRAPPED_MIN = 20  # columns; a narrower column of text is hard to read
-# By the state of a summary, or the severity of a finding: the mark, the same without UTF-8, and its style.
+_WRAPPED_MIN = 20  # narrower text columns are hard to read
+# Maps a summary state or finding severity to its symbol, ASCII fallback and style.
 _MARKS = {
     "trouble": ("✗", "x", "bold red"),
     "block": ("✗", "x", "bold red"),
@@ -35,14 +35,15 @@ _MARKS = {
     "later": ("·", ".", "dim"),
 }
 _CODE = re.compile(r"`[^`]+`")
-_BOUND = "\ue000"  # stands for a space at which no line ends; `printable` lets none through
+_BOUND = "\ue000"  # placeholder for a non-breaking space; cannot occur in the output of `printable`
 _WORD = re.compile(r"(?:GET |PUT |POST |DELETE )?\S+")
 
 
 class Sheet:
-    """Collects the lines of one answer, for `print` or for a live view. A `Text` keeps its style, and is trusted.
+    """Collects formatted lines for printing or for a live view.
 
-    A `Remedy` lists its commands, and each gets its own line if the text wraps. No other text is taken for a command.
+    A `Text` is trusted and keeps its style. Each command listed by a `Remedy` gets its own line if the text wraps. No
+    other text is treated as a command.
     """
 
     def __init__(self, console: Console) -> None:
@@ -55,23 +56,23 @@ class Sheet:
         return self.lines
 
     def print(self) -> None:
-        """Write the lines. The terminal itself breaks a command that is too long, so it stays one line to copy."""
+        """Print the lines. Long commands are left for the terminal to wrap, so that they can be copied as one line."""
         while self.lines and not self.lines[-1]:
             self.lines.pop()
         if self.lines:
             self.console.print(Text("\n").join(self.lines), soft_wrap=True)
 
     def mark(self, state: str) -> Text:
-        """Return the sign of a state or a severity. It never stands for anything that no word says."""
+        """Return the styled symbol for a state or severity. The accompanying text must convey the same information."""
         sign, plain, style = _MARKS.get(state, _MARKS["unknown"])
         return Text(plain if self.ascii_only else sign, style)
 
     def headline(self, state: str, sentence: str) -> Self:
-        """Add the answer, which comes first."""
+        """Add the main result as a bold line with a status symbol."""
         return self.text(sentence, lead=Text.assemble(self.mark(state), " "), style="bold")
 
     def blank(self) -> Self:
-        """End a block."""
+        """Add a blank line, unless the output is empty or already ends with one."""
         if self.lines and self.lines[-1]:
             self.lines.append(Text())
         return self
@@ -79,7 +80,7 @@ class Sheet:
     def text(
         self, words: object, *, indent: int = 0, lead: Text | str = "", hang: int | None = None, style: str = ""
     ) -> Self:
-        """Add a paragraph behind `lead`. Its further lines begin at the column `hang`, by default below the first."""
+        """Add a paragraph after `lead`. Continuation lines start at column `hang`, by default below the first line."""
         first = Text.assemble(" " * indent, lead if isinstance(lead, Text) else printable(lead))
         hang = first.cell_len if hang is None else hang
         commands = [printable(one) for one in get_commands(words)]
@@ -88,18 +89,18 @@ class Sheet:
             line, rest = "", [line, *rest]
         self.lines.append(Text.assemble(first, (line, style)))
         self.lines[-1].rstrip()
-        for one in rest:  # what cannot be broken begins further left
+        for one in rest:  # unbreakable lines get a smaller indent
             at = hang if hang + cell_len(one) <= self.width else min(hang, indent + len(_GAP))
             self.lines.append(Text.assemble(" " * at, (one if at == hang else one.lstrip(), style)))
         return self
 
     def command(self, words: str, *, indent: int = 2) -> Self:
-        """Add a command or a request to copy."""
+        """Add a command or request on its own line, for the user to copy."""
         self.lines.append(Text(" " * indent + printable(words)))
         return self
 
     def fields(self, fields: Mapping[str, object], *, indent: int = 0) -> Self:
-        """Add `name  value` for each value that is not empty."""
+        """Add an aligned line with the name and value of each non-empty field."""
         shown = {printable(name): words for name, value in fields.items() if (words := _plain(value))}
         width = max(map(cell_len, shown), default=0)
         for name, words in shown.items():
@@ -109,10 +110,10 @@ class Sheet:
     def table(
         self, columns: Sequence[str], rows: Iterable[Sequence[object]], *, drop: Sequence[str] = (), indent: int = 0
     ) -> Self:
-        """Add a table, without its empty columns. If no column has a name, it has no head.
+        """Add a table, omitting empty columns. The header is omitted if no column has a name.
 
-        `drop`: the columns that may go if the terminal is narrow, the least important first. The last column wraps.
-        If that is not enough, each row becomes a block of fields.
+        `drop` lists the columns to remove in a narrow terminal, least important first. The last column wraps. If the
+        table still does not fit, each row is shown as a block of fields.
         """
         cells = [[one if isinstance(one, Text) else _plain(one) for one in row] for row in rows]
         widths = {
@@ -145,7 +146,7 @@ class Sheet:
 
 
 def _narrowest(widths: Sequence[int]) -> int:
-    """Return the width of a table whose last column wraps."""
+    """Return the minimum width of a table, with its last column wrapped."""
     return sum(width + len(_GAP) for width in widths[:-1]) + min(widths[-1], _WRAPPED_MIN)
 
 
@@ -160,7 +161,7 @@ def _padded(words: str, width: int) -> str:
 
 
 def _wrapped(words: str, commands: Sequence[str], first_room: int, room: int) -> list[str]:
-    """Break between words. If the text needs several lines, each command in it gets one of its own."""
+    """Wrap text at word boundaries. If it needs several lines, each command gets its own line."""
     if cell_len(words) <= first_room or room > PIPE_WIDTH // 2:
         return [words]
     lines: list[str] = []

@@ -1,4 +1,4 @@
-"""A page of the manual, filled anew for a terminal. Rich's own Markdown would break the commands in it."""
+"""Reflowing of manual pages for the terminal. Rich's Markdown renderer is not used because it wraps commands."""
 
 from __future__ import annotations
 
@@ -9,18 +9,18 @@ from rich.console import Console
 
 from shardlift.cli.display.layout import Sheet
 
-_WIDTH_MAX = 120  # that of the source
+_WIDTH_MAX = 120  # the line length of the Markdown source
 _ITEM = re.compile(r"(?:-|\d+\.) ")
 _CELL_END = re.compile(r"(?<!\\)\|")
 
 
 def print_page(page: str, console: Console) -> None:
-    """Print Markdown as it is written, but for the ends of its lines."""
+    """Print a Markdown page with its markup intact, rewrapped to the terminal width."""
     sheet = Sheet(console)
     sheet.width = min(sheet.width, _WIDTH_MAX)
     for at, part in enumerate(page.split("```")):
         if at % 2:
-            for line in part.rstrip().splitlines()[1:]:  # the first names its language
+            for line in part.rstrip().splitlines()[1:]:  # skip the language tag
                 sheet.command(line)
         else:
             for block in filter(str.strip, part.split("\n\n")):

@@ -1,6 +1,6 @@
-"""How a command for a person names a task: by its cluster where the server says that this is safe, else by its id.
+"""Task references in suggested commands: the cluster name if the server reports that it is safe, otherwise the ID.
 
-Logs, messages and JSON keep the id, because people read them later, when the name may mean a newer task.
+Logs, notifications and JSON keep the ID, because by the time they are read, the name may refer to a newer task.
 """
 
 from __future__ import annotations
@@ -11,8 +11,8 @@ from shardlift.cli.connection.client import Document
 
 
 def by_name(words: str, task: Document) -> str:
-    """Return a command, or a text with commands, with the shortest safe word in place of the task's id.
+    """Replace the task ID in a command or text with the task's shortest unambiguous reference.
 
-    Only a task that was read with `summary=True` has that word. With any other, the id stays.
+    Only a task fetched with `summary=True` has such a reference. Otherwise the ID is kept.
     """
     return words.replace(task["task_id"], shlex.quote(task["ref"])) if task.get("ref") else words

@@ -1,4 +1,4 @@
-"""Long work of the application, followed to its end, such as a download or a comparison."""
+"""Progress display for long-running operations, such as downloads and comparisons."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ from shardlift.model.values.releases import release
 from shardlift.text.readable import duration, size
 
 _WAIT_S = 1
-_LINES_MAX = 4  # in a log, for the progress of one stage
+_LINES_MAX = 4  # progress log lines per stage
 
 
 def finished(client: Client, operation: Document) -> Document:
-    """Show the stages of an operation, with a bar for bytes or documents. Raises the error that ended it."""
+    """Wait for an operation while showing its stages and progress. Raises the operation's error if it fails."""
     redraws, said, begun_s = can_redraw(), ("", 0), time.monotonic()
     with Screen(lambda sheet: _draw(sheet, operation, begun_s)) if redraws else nullcontext():
-        while True:  # the application gives each operation an end
+        while True:  # the server guarantees that every operation ends
             stage, (part, amount) = operation["stage"], _counted(operation)
             if not redraws and stage and (now := (stage, int((part or 0) * _LINES_MAX))) != said:
                 said = now
@@ -36,7 +36,7 @@ def finished(client: Client, operation: Document) -> Document:
 
 
 def follow_or_abort(client: Client, operation: Document, stopping: str, stopped: str = "") -> None:
-    """Follow the operation. After Ctrl-C, abort it between these two messages."""
+    """Wait for an operation, and abort it on Ctrl-C, printing `stopping` before and `stopped` after."""
     try:
         finished(client, operation)
     except KeyboardInterrupt:
@@ -56,7 +56,7 @@ def _draw(sheet: Sheet, operation: Document, begun_s: float) -> None:
 
 
 def _counted(operation: Document) -> tuple[float | None, str]:
-    """Return the part that is done, None if the whole is unknown, and the same in words."""
+    """Return the completed fraction (None if the total is unknown) and a text such as "3 of 10 queries"."""
     unit = next((one for one in ("bytes", "documents", "queries") if operation.get(f"done_{one}") is not None), None)
     if unit is None:
         return None, ""
@@ -66,7 +66,7 @@ def _counted(operation: Document) -> tuple[float | None, str]:
 
 
 def pull_for(client: Client, cluster: str, image: str) -> None:
-    """Download the image for a following upgrade of real nodes. The upgrade itself would do it silently."""
+    """Download the image with a progress bar before upgrading real nodes. The upgrade would do it silently."""
     found = client.get("clusters", cluster, states=False)
     kind = kind_of(found["driver"])
     if not (kind.created and kind.real) or found["busy_with"] is not None:
@@ -77,5 +77,5 @@ def pull_for(client: Client, cluster: str, image: str) -> None:
     try:
         finished(client, client.post("images", image, "pull"))
     except ShardliftError as error:
-        if error.code != "not_permitted":  # only administrators may ask for a download
+        if error.code != "not_permitted":  # only administrators can request a download
             raise

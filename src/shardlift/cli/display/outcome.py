@@ -1,4 +1,4 @@
-"""How following a task or an upgrade path has ended."""
+"""The result of watching a task or an upgrade path."""
 
 from __future__ import annotations
 
@@ -13,9 +13,11 @@ TASK_FIELDS = ("task_id", "status", "nodes_total", "nodes_completed", "bytes_mov
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """`document`: the result for --json; None after a signal. `left_early`: the command stopped before the work did.
+    """The exit code and JSON output of a command.
 
-    `error`: the fields `error` and `message`, after a timeout.
+    `document`: the result for --json, or None after a signal.
+    `left_early`: the command stopped before the work finished.
+    `error`: the `error` and `message` fields after a timeout.
     """
 
     code: int
@@ -31,5 +33,5 @@ class Outcome:
 
 
 def add_task_fields(document: Document, task: Document | None) -> Document:
-    """Add the documented fields that the document lacks. They are null without a task."""
+    """Fill in any missing documented task fields. They are null if there is no task."""
     return document | {name: (task or {}).get(name) for name in TASK_FIELDS if name not in document}

@@ -1,4 +1,7 @@
-"""Results go to stdout, as text or as one JSON document; everything else goes to stderr. `layout.py` makes them fit."""
+"""CLI output helpers. Results go to stdout, as text or one JSON document, and everything else goes to stderr.
+
+See `layout.py` for the formatting.
+"""
 
 from __future__ import annotations
 
@@ -40,7 +43,7 @@ def _console(*, for_errors: bool) -> Console:
 
 
 def print_warnings(started: Mapping[str, Any], cluster: str) -> None:
-    """Print the warnings with which a task or a group has started. An older server sends none."""
+    """Print the warnings that a task or group started with. Older servers send none."""
     if findings := started.get("findings"):
         sheet = Sheet(stderr()).text(f"Starting with {counted(len(findings), 'warning')}:")
         add_findings(sheet, findings, cluster=cluster).print()
@@ -53,24 +56,27 @@ def print_snapshot_warnings(started: Mapping[str, Any]) -> None:
 
 
 def print_json(document: Mapping[str, object]) -> None:
-    # ASCII alone: JSON does not escape all characters that act on a terminal.
+    # Keep the output ASCII, because JSON does not otherwise escape all terminal control characters.
     sys.stdout.write(json.dumps(document, indent=2, default=str) + "\n")
 
 
 def answer(sentence: str) -> None:
-    """Print a result that needs only a sentence."""
+    """Print a one-sentence result to stdout."""
     Sheet(stdout()).text(sentence).print()
 
 
 def print_fields(fields: Mapping[str, object]) -> None:
-    """One `name  value` line for each value that is not empty."""
+    """Print the name and value of each non-empty field, one per line."""
     Sheet(stdout()).fields(fields).print()
 
 
 def print_table(
     columns: Sequence[str], rows: Iterable[Sequence[object]], *, empty: str, drop: Sequence[str] = ()
 ) -> None:
-    """Print `empty` on stderr if there is no row. `drop`: the columns that a narrow terminal leaves out, in order."""
+    """Print a table, or the `empty` message on stderr if there are no rows.
+
+    `drop` lists the columns to omit in a narrow terminal, in order.
+    """
     if listed := list(rows):
         Sheet(stdout()).table(columns, listed, drop=drop).print()
     else:
@@ -78,12 +84,12 @@ def print_table(
 
 
 def say(text: str, lead: str = "") -> None:
-    """Print a remark for the person at the terminal, on stderr."""
+    """Print an informational message to stderr."""
     _message(Sheet(stderr()), text, lead).print()
 
 
 def _message(sheet: Sheet, text: str, lead: Text | str = "") -> Sheet:
-    """Add a message of ours, which may have several lines. Only the first one starts at the left edge."""
+    """Add a possibly multi-line message, indenting all lines after the first."""
     first, *rest = (Remedy(line, get_commands(text)) for line in text.split("\n"))
     sheet.text(first, lead=lead)
     for line in rest:
@@ -92,9 +98,10 @@ def _message(sheet: Sheet, text: str, lead: Text | str = "") -> Sheet:
 
 
 def print_error(error: ShardliftError, *, as_json: bool) -> None:
-    """On stderr: `error:`, the offending field and value, and `remedy:`. A refusal by rules looks like a check.
+    """Print an error's message, offending field and value, and remedy to stderr.
 
-    With --json one document on stdout too: a caller that reads stdout as JSON gets one in every case.
+    A refusal by rules is formatted like a check result. With --json, the error is also printed to stdout, so that
+    callers always get one JSON document.
     """
     if as_json:
         print_json(error.as_dict())
@@ -111,6 +118,6 @@ def print_error(error: ShardliftError, *, as_json: bool) -> None:
 
 
 def print_unexpected(error: BaseException, log: Path, *, as_json: bool) -> None:
-    """Print one line about a bug. The traceback is in the log."""
+    """Print a one-line message about an unexpected exception, pointing to the log with the traceback."""
     message = f"unexpected {type(error).__name__}; see {log} for details"
     print_error(ShardliftError(message, remedy="please report it, and attach that file"), as_json=as_json)

@@ -1,4 +1,4 @@
-"""Questions to the person at the terminal."""
+"""Interactive confirmation prompts."""
 
 from __future__ import annotations
 
@@ -11,18 +11,21 @@ from shardlift.text.printed import printable
 
 
 def at_terminal() -> bool:
-    """Return whether a person can answer questions."""
+    """Return whether both stdin and stderr are terminals, so that the user can respond to prompts."""
     return sys.stdin.isatty() and sys.stderr.isatty()
 
 
 def require_terminal(consequence: str, remedy: str) -> None:
-    """Raise UsageError if nobody can answer a confirmation prompt."""
+    """Raise UsageError if there is no terminal for a confirmation prompt."""
     if not at_terminal():
         raise UsageError(f"confirmation is required, because {consequence}", remedy=remedy)
 
 
 def require_name(name: str, question: str, otherwise: str) -> None:
-    """Ask the person at the terminal. Raise UsageError unless they type the name. `otherwise`: what is true then."""
+    """Prompt the user to type a name, and raise UsageError if it does not match.
+
+    `otherwise` describes the result in that case, such as "nothing was changed".
+    """
     typed = typer.prompt(printable(question), default="", show_default=False, err=True)
     if typed.strip() != name:
         raise UsageError(
@@ -34,7 +37,7 @@ def require_name(name: str, question: str, otherwise: str) -> None:
 
 
 def confirm(question: str, consequence: str, command: str) -> None:
-    """Ask the person whether to begin. Raise UsageError if they do not agree, or if nobody can answer."""
+    """Prompt the user for confirmation. Raises UsageError if they decline or there is no terminal."""
     require_terminal(consequence, f"run `{command}`")
     if not typer.confirm(printable(question), default=False, err=True):
         raise UsageError("nothing was changed", remedy=f"run `{command}` to start without a prompt")

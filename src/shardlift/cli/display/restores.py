@@ -1,4 +1,4 @@
-"""A restore in the terminal: followed to its end, and below the list of snapshots."""
+"""Terminal output for snapshot restores: progress, results, and their status in the snapshot list."""
 
 from __future__ import annotations
 
@@ -19,12 +19,12 @@ from shardlift.text.printed import command, named
 from shardlift.text.readable import counted, duration, size, some
 
 _LOOK_S = 1.0
-_LINES_MAX = 4  # in a log
+_LINES_MAX = 4  # progress log lines
 _FINISHED_SHOWN = 3
 
 
 def followed(client: Client, begun: Document) -> RestoreWords:
-    """Show the progress until no shard is left to wait for. Raises NotFoundError if someone deletes an index."""
+    """Show a restore's progress until no shard is pending. Raises NotFoundError if an index is deleted."""
     words, said, redraws, begun_s = _now(client, begun), -1, can_redraw(), time.monotonic()
 
     def draw(sheet: Sheet) -> None:
@@ -32,7 +32,7 @@ def followed(client: Client, begun: Document) -> RestoreWords:
         bar(sheet, words.part, words.amount)
 
     with Screen(draw) if redraws else nullcontext():
-        while words.state == "running":  # the engine ends each restore
+        while words.state == "running":  # the engine always finishes a restore
             if not redraws and said != (said := int(words.part * _LINES_MAX)):
                 log(f"{words.sentence.removesuffix('.')}: {words.amount}")
             client.sleep(_LOOK_S)
@@ -48,7 +48,7 @@ def _now(client: Client, begun: Document) -> RestoreWords:
             remedy=f"`{command('shardlift snapshot list {}', begun['cluster'])}` shows the status of the other indices",
         )
     known = {one.index: one for restore in found["restores"] for one in _indices(restore)}
-    # A primary forgets its snapshot when it moves, which it does only once it is complete.
+    # A relocated primary no longer reports its snapshot, but it only relocates once it is fully restored.
     indices = [known.get(name, IndexRestore(name, begun["snapshot"], 0)) for name in names]
     return of_restore(begun["snapshot"], begun["cluster"], indices, begun["total_bytes"])
 
@@ -62,7 +62,7 @@ def _indices(restore: Document) -> list[IndexRestore]:
 
 
 def print_outcome(begun: Document, words: RestoreWords | None) -> None:
-    """Print the result of `snapshot restore`. `words`: None with --no-wait. An older server sends fewer fields."""
+    """Print the result of `snapshot restore`. The summary is None with --no-wait. Older servers send fewer fields."""
     sheet, cluster = Sheet(stdout()), begun["cluster"]
     sheet.headline(*_headline(begun, words)).fields(_facts(begun), indent=2)
     if words is None:

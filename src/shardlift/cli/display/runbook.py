@@ -1,4 +1,4 @@
-"""The view of `upgrade --commands`."""
+"""The output of `upgrade --commands`."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from shardlift.text.printed import named
 
 
 def print_runbook(found: Document, *, as_json: bool) -> None:
-    """Print requests and commands, for a change request or for a person. Each node has its own heading."""
+    """Print an upgrade's requests and commands under one heading per node, for a change request or manual use."""
     if as_json:
         print_json(found)
         return

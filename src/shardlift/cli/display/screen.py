@@ -1,4 +1,4 @@
-"""The part of a terminal that redraws itself, and its pieces. Whatever cannot redraw gets lines with a time instead."""
+"""The live terminal display and its widgets, with timestamped log lines as the non-interactive fallback."""
 
 from __future__ import annotations
 
@@ -22,14 +22,14 @@ from shardlift.cli.display.output import stderr
 from shardlift.text.printed import printable
 
 _TICK_S = 0.125
-_WIDTH_MAX = 100  # columns; on a wider terminal, the eye would lose the way to the times
+_WIDTH_MAX = 100  # columns; any wider, and the times are hard to match to their rows
 _TIME_WIDTH = 13
 _BAR_MIN = 10
 _SIGNALS = (signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT, signal.SIGTSTP)
 
 
 def log(words: str, command: str = "") -> None:
-    """Print one line of a log on stderr, with the time in UTC. In a narrow terminal, `command` gets one of its own."""
+    """Print a line with a UTC timestamp to stderr. In a narrow terminal, `command` gets its own line."""
     sheet, lead = Sheet(stderr()), Text(f"{datetime.now(UTC):%H:%M:%S} ", "dim")
     sheet.text(f"{words}: {command}" if command else words, lead=lead)
     if command and len(sheet.lines) > 1:
@@ -38,7 +38,7 @@ def log(words: str, command: str = "") -> None:
 
 
 def in_background(file: IO[str]) -> bool:
-    """Return whether the shell has given this terminal to another job."""
+    """Return whether another process group is in the terminal's foreground."""
     with suppress(OSError, ValueError):
         return os.tcgetpgrp(file.fileno()) != os.getpgrp()
     return False
@@ -50,10 +50,10 @@ def can_redraw() -> bool:
 
 
 class Screen:
-    """Shows what `draw` writes on a sheet, on stderr, until the block ends. Then nothing of it stays.
+    """Context manager that shows the output of `draw` as a live view on stderr, and erases it on exit.
 
-    It is never taller than the terminal, and it redraws only after a change, so people can select its text. What the
-    process writes to stderr meanwhile appears above it.
+    The view is never taller than the terminal. It redraws only after a change, so that users can select its text. Other
+    output to stderr appears above it.
     """
 
     def __init__(self, draw: Callable[[Sheet], object]) -> None:
@@ -69,12 +69,12 @@ class Screen:
         self._suspended = self._lost = False
 
     def __enter__(self) -> Self:
-        # Without a server, the main thread does the work of the task.
+        # Redraw in a thread, because without a server the main thread runs the task.
         ticker = threading.Thread(target=self._tick, daemon=True)
         with ExitStack() as stack:
             stack.enter_context(before_signals(self._leave, self._return))
             stack.enter_context(self._live)
-            self._console.show_cursor()  # after `kill -9`, nobody would bring it back
+            self._console.show_cursor()  # a hidden cursor would stay hidden after `kill -9`
             stack.callback(self._forget_if_lost)
             stack.enter_context(redirect_stderr(cast("TextIO", _Above(self._console, self._forget_if_lost))))
             ticker.start()
@@ -95,32 +95,32 @@ class Screen:
             self._draw(sheet)
             lines = [line if line.cell_len <= sheet.width else self._moved_above(line) for line in sheet.lines]
             if len(lines) > (room := rows_of(sheet)):
-                lines[room - 1 :] = lines[-1:]  # the last line may be a question
+                lines[room - 1 :] = lines[-1:]  # keep the last line, which may be a prompt
             if lines != self._shown and not self._lost:
                 self._shown = sheet.lines = lines
                 self._live.update(sheet, refresh=True)
 
     def _moved_above(self, line: Text) -> Text:
-        """Print a line to copy once, where the terminal itself breaks it. A live view would cut it."""
+        """Print a long line once above the live view, which would truncate it, and return a placeholder."""
         if line.plain not in self._above:
             self._above.add(line.plain)
             self._console.print(line, soft_wrap=True)
         return Text("  (the long line above)", "dim")
 
     def _tick(self) -> None:
-        with suppress(OSError):  # the terminal has gone
+        with suppress(OSError):  # the terminal has closed
             while not self._over.wait(_TICK_S):
                 self.refresh()
 
     def _leave(self) -> None:
         self._suspended = self._lost = True
-        os.write(self._console.file.fileno(), b"\n")  # not through Rich, whose lock may be taken
+        os.write(self._console.file.fileno(), b"\n")  # bypass Rich, whose lock may be held
 
     def _return(self) -> None:
         self._suspended = False
 
     def _forget_if_lost(self) -> None:
-        """After Ctrl-Z, the shell's lines stand where the view was. Rich would erase them."""
+        """Reset the view after Ctrl-Z, so that Rich does not erase the shell output that has replaced it."""
         with self._lock:
             if self._lost:
                 self._lost, self._shown = False, []
@@ -129,7 +129,7 @@ class Screen:
 
 
 class _Above(io.TextIOBase):
-    """Stands for stderr while a view redraws. Each whole line goes above the view."""
+    """A replacement for stderr that prints each complete line above the live view."""
 
     def __init__(self, console: Console, before: Callable[[], None]) -> None:
         self._console, self._before = console, before
@@ -152,8 +152,8 @@ class _Above(io.TextIOBase):
 
 @contextmanager
 def before_signals(restore: Callable[[], None], resumed: Callable[[], None] = lambda: None) -> Iterator[None]:
-    """Restore the terminal before a signal ends or suspends the process. The signal then acts as it would have."""
-    in_main = threading.current_thread() is threading.main_thread()  # only there can signals have handlers
+    """Restore the terminal before a signal terminates or suspends the process, then deliver the signal as usual."""
+    in_main = threading.current_thread() is threading.main_thread()  # signal handlers need the main thread
     known = {number: signal.getsignal(number) for number in _SIGNALS if in_main}
     before = {number: handler for number, handler in known.items() if handler not in {signal.SIG_IGN, None}}
 
@@ -162,7 +162,7 @@ def before_signals(restore: Callable[[], None], resumed: Callable[[], None] = la
             restore()
         signal.signal(number, before[signal.Signals(number)])
         signal.raise_signal(number)
-        signal.signal(number, handle)  # it continues after Ctrl-Z
+        signal.signal(number, handle)  # reached when the process resumes after Ctrl-Z
         resumed()
 
     try:
@@ -175,7 +175,7 @@ def before_signals(restore: Callable[[], None], resumed: Callable[[], None] = la
 
 
 def rows_of(sheet: Sheet) -> int:
-    """Return how many lines a view may have. Its end needs one more."""
+    """Return the maximum number of lines in a live view, reserving one terminal line for closing it."""
     return max(sheet.console.height - 1, 1)
 
 
@@ -185,7 +185,7 @@ def spinner(sheet: Sheet) -> Text:
 
 
 def bar(sheet: Sheet, part: float, label: str = "") -> None:
-    """Add a bar that is full at 1. Its two parts differ without colour, too."""
+    """Add a progress bar for a fraction between 0 and 1. The bar is also readable without color."""
     label = printable(label)
     room = min(sheet.width, _WIDTH_MAX) - 3
     if room - len(label) - 2 < _BAR_MIN:
@@ -199,7 +199,7 @@ def bar(sheet: Sheet, part: float, label: str = "") -> None:
 
 
 def row(sheet: Sheet, mark: Text, name: str, words: str, took: str = "", *, indent: int = 2) -> None:
-    """Add `mark name  words`, and the time at the right edge. The words wrap before it."""
+    """Add a row with a symbol, a name, wrapped text and a right-aligned duration."""
     whole, first = sheet.width, len(sheet.lines)
     edge = min(whole, _WIDTH_MAX) - 1
     sheet.width = edge - _TIME_WIDTH

@@ -1,4 +1,4 @@
-"""The views of `shardlift status`. The server has made all sentences."""
+"""The output of `shardlift status`. All sentences come from the server."""
 
 from __future__ import annotations
 
@@ -18,19 +18,19 @@ from shardlift.errors import BusyError, ShardliftError
 from shardlift.text.printed import command, printable
 from shardlift.text.remedy import advise
 
-NODES_MAX = 20  # with more, nodes that are alike share a line
+NODES_MAX = 20  # above this, similar nodes share a line
 _ALIKE_MAX = 3
 _COLUMNS = ("NODE", "ZONE", "ROLES", "VERSION", "HEAP", "DISK", "NOW")
 
 
 def print_all(found: Document) -> None:
-    """Print one line for each cluster that the server has named."""
+    """Print one line for each cluster in the status response."""
     sheet = Sheet(stdout()).text(f"{found['sentence']}.", style="bold").blank()
     names, rows = Counter(one["name"] for one in found["clusters"]), []
     for one in found["clusters"]:
         state = one["now"]["state"]
-        odd = state in {"ok", "upgradable"} and not one["needs_nothing"]  # such as a yellow one
-        twin = f" (id {one['cluster_id']})" if names[one["name"]] > 1 else ""  # another project has the name too
+        odd = state in {"ok", "upgradable"} and not one["needs_nothing"]  # such as a yellow cluster
+        twin = f" (id {one['cluster_id']})" if names[one["name"]] > 1 else ""  # same name in another project
         name = Text.assemble(sheet.mark("warn" if odd else state), " ", printable(one["name"]))
         rows.append((name, one["now"]["text"] + twin))
     sheet.table(("", ""), rows)
@@ -46,7 +46,7 @@ def print_all(found: Document) -> None:
 
 
 def print_cluster(found: Document, *, everything: bool) -> None:
-    """Print the sentence, the facts, the nodes and the next command."""
+    """Print a cluster's summary, facts, nodes and next steps."""
     sheet = add_summary(Sheet(stdout()), found["summary"]).blank().fields(fields_of(found["facts"]), indent=2).blank()
     nodes = found["nodes"]
     groups = [[node] for node in nodes] if everything or len(nodes) <= NODES_MAX else _grouped(nodes)
@@ -58,13 +58,13 @@ def print_cluster(found: Document, *, everything: bool) -> None:
 
 
 def say_who_works(session: Session, task: Document) -> None:
-    """Without a server, a task also counts as running after its terminal has gone."""
+    """Print how to continue a task if no server is running, since it stays RUNNING after its terminal closes."""
     if not session.served():
         say(next_step(session, by_name(command("shardlift task watch {}", task["task_id"]), task)))
 
 
 def explain_busy_cluster(session: Session, error: BusyError) -> None:
-    """Correct the error if no process is running the cluster's work, because waiting would not help then."""
+    """Rewrite a BusyError if no process is running the cluster's task, because waiting would not help."""
     with suppress(ShardliftError):
         status = session.client().get("clusters", str(error.value), "status")
         if status.get("interrupted"):
@@ -74,7 +74,7 @@ def explain_busy_cluster(session: Session, error: BusyError) -> None:
 
 
 def _grouped(nodes: Sequence[Document]) -> list[list[Document]]:
-    """Return those first that differ. A few nodes that are alike keep their names."""
+    """Group similar nodes into rows, with unusual nodes first. Small groups keep one row per node."""
     alike: dict[object, list[Document]] = {}
     for node in nodes:
         alike.setdefault((node["roles"], node["version"], node["now"]), []).append(node)

@@ -1,4 +1,4 @@
-"""The summary of a cluster, a task or a check, as the server has made it."""
+"""Rendering of the server's summary of a cluster, task or check."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from shardlift.text.remedy import Remedy
 
 
 def add_summary(sheet: Sheet, summary: Document, first: str = "") -> Sheet:
-    """Add the sentence and its detail. `first`: a sentence before them."""
+    """Add a summary's headline and detail, with `first` as an optional opening sentence."""
     sheet.headline(summary["state"], f"{first} {summary['sentence']}.".lstrip())
     return sheet.text(detail_of(summary), indent=2) if summary["detail"] else sheet
 
@@ -22,7 +22,7 @@ def detail_of(summary: Document) -> Remedy:
 
 
 def add_next_steps(sheet: Sheet, summary: Document | None, task: Document, *, but: str = "") -> Sheet:
-    """Add what an operator must do, each command on a line of its own. `but`: leave out steps with this command."""
+    """Add the operator's next steps, with each command on its own line. Steps whose command is `but` are omitted."""
     if summary is None:
         return sheet
     if summary["commands"]:
@@ -39,13 +39,13 @@ def add_next_steps(sheet: Sheet, summary: Document | None, task: Document, *, bu
         for line in commands:
             sheet.command(by_name(line, task), indent=len(lead) + 2)
     for action in summary["actions"]:
-        if (action["main"] or action["kind"] == "reject") and action["command"]:  # a canary has two answers
+        if (action["main"] or action["kind"] == "reject") and action["command"]:  # a canary also offers rejection
             sheet.text(f"{action['label']}:").command(by_name(action["command"], task))
     return add_way_back(sheet, summary, task)
 
 
 def add_way_back(sheet: Sheet, summary: Document, task: Document) -> Sheet:
-    """Add the rollback and `finalize`, while the hosts keep files."""
+    """Add the rollback and finalize commands, if the hosts still have rollback data."""
     for step in summary.get("way_back", ()):
         sheet.blank().text(f"{step['title']}. {step['text']}")
         for action in step["actions"]:
@@ -54,10 +54,10 @@ def add_way_back(sheet: Sheet, summary: Document, task: Document) -> Sheet:
 
 
 def fields_of(facts: Iterable[Document]) -> dict[str, object]:
-    """Return facts as the fields of a sheet."""
+    """Convert summary facts to a mapping from lowercase label to text."""
     return {one["label"].lower(): ", ".join(filter(None, (one["answer"], one["why"]))) for one in facts}
 
 
 def release_of(cluster: Document) -> str:
-    """Return `OpenSearch 3.8.0`."""
+    """Return the cluster's engine and version, such as "OpenSearch 3.8.0"."""
     return release_name(f"{cluster['engine']}:{cluster['version']}")

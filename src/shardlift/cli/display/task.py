@@ -1,4 +1,4 @@
-"""One task, or the tasks of a cluster, as they stand."""
+"""Static output for a single task and for a cluster's task list."""
 
 from __future__ import annotations
 
@@ -20,14 +20,14 @@ from shardlift.summary.wording import NOUNS
 from shardlift.text.printed import printable
 from shardlift.text.readable import counted, size
 
-_REACTIONS = {"on_breach", "wait_timeout_s"}  # what a closed gate does; all other gates are limits
-_NEAR = 3  # of many nodes: how many before and after those in work have a line
+_REACTIONS = {"on_breach", "wait_timeout_s"}  # control what a breached gate does; all other keys are limits
+_NEAR = 3  # in a large cluster, the number of nodes shown before and after the current ones
 _ID_SHOWN = 8
 _MARKS = {StepStatus.SUCCESS: "ok", StepStatus.RUNNING: "running", StepStatus.FAILED: "trouble"}
 
 
 def print_tasks(tasks: Sequence[Document], versions: Mapping[str, str]) -> None:
-    """Print one line for each task. `versions`: by the id of an image. A pipe gets whole ids."""
+    """Print one line per task, with full IDs if stdout is a pipe. `versions` maps image IDs to versions."""
     shown = _ID_SHOWN if stdout().is_terminal else None
     undone = {task.get("undoes"): _undone(task) for task in reversed(tasks)}
     rows = [
@@ -49,7 +49,7 @@ def _title(task: Document, versions: Mapping[str, str]) -> str:
 
 
 def _undone(back: Document) -> str:
-    """Return the state of the upgrade that this task undoes. Empty while it is not undone."""
+    """Return the state label for the upgrade that this task undoes, or an empty string if it is not undone yet."""
     if back["kind"] == TaskKind.REJECTING:
         return "canary rejected"
     words = "failed, rolled back" if back.get("automatic") else "rolled back"
@@ -63,7 +63,7 @@ def _state(task: Document) -> str:
 
 
 def add_answer(sheet: Sheet, task: Document, status: Document, first: str = "") -> Sheet:
-    """Add the sentence about a task. The oldest servers have none."""
+    """Add a task's summary and warnings, or just its state if the server is too old to send a summary."""
     if status.get("summary"):
         add_summary(sheet, status["summary"], first)
         for warning in task.get("warnings", ()):
@@ -73,7 +73,7 @@ def add_answer(sheet: Sheet, task: Document, status: Document, first: str = "") 
 
 
 def print_task(task: Document, status: Document, *, verbose: bool) -> None:
-    """Print the sentence, the facts, one line for each node, and the next command."""
+    """Print a task's summary, facts, nodes and next steps."""
     sheet, moved = add_answer(Sheet(stdout()), task, status).blank(), task["bytes_moved"]
     more = {
         "strategy": task["strategy"],
@@ -90,7 +90,7 @@ def print_task(task: Document, status: Document, *, verbose: bool) -> None:
 
 
 def policy_words(policy: Document) -> str:
-    """Return canary, downtime, gates and maintenance windows. Empty if the task has none."""
+    """Describe a policy's canary, downtime, gates and maintenance windows. Empty if it has none."""
     gates = [f"{name}={limit:g}" for name, limit in (policy["gates"] or {}).items() if name not in _REACTIONS]
     parts = (
         "canary" if policy["canary"] else "",
@@ -125,7 +125,7 @@ def _add_nodes(sheet: Sheet, task: Document, lines: Mapping[str, Document], *, v
 
 
 def _node(task: Document, rows: Sequence[Document], begun: Sequence[Document], line: Document) -> tuple[str, str]:
-    """Return the mark of a node, and its words."""
+    """Return a node's display state and status text."""
     if all(row["status"] == StepStatus.SUCCESS for row in rows):
         return "ok", f"done in {between(rows[0]['begin'], rows[-1]['end'])}" if rows[0]["begin"] else "done"
     if failed := next((row for row in rows if row["status"] == StepStatus.FAILED), None):
@@ -142,7 +142,7 @@ def _step(sheet: Sheet, task: Document, row: Document, *, verbose: bool) -> tupl
     if not verbose and row["status"] != StepStatus.RUNNING:
         words = row["evidence"].get("error", words) if row["status"] == StepStatus.FAILED else ""
     if not verbose and progress.get("kind") == WaitKind.HOST:
-        words = "waiting for work on the host"  # the next step has its command
+        words = "waiting for work on the host"  # the next steps show the command
     elif row["status"] == StepStatus.RUNNING:
         left, limit = progress.get("bytes_left"), progress.get("recovery_limit_bytes_per_s")
         parts = (

@@ -1,4 +1,4 @@
-"""A task as a log, on stderr: one line with a time for each event that matters."""
+"""Task progress as a log on stderr, with one timestamped line per significant event."""
 
 from __future__ import annotations
 
@@ -11,11 +11,15 @@ from shardlift.model import StepStatus, SubStep, WaitAction, WaitKind, commands_
 from shardlift.summary.wording import count
 from shardlift.text.readable import counted, size
 
-_SILENT_MAX_S = 120  # then a line says what takes so long
+_SILENT_MAX_S = 120  # after this long without output, log what the task is waiting for
 
 
 class TaskLog:
-    """`verbose`: each sub-step, too. `since`: the revision after which events are news, by default the present one."""
+    """Prints a task's events as log lines.
+
+    `verbose` includes every sub-step. `since` is the revision after which events are logged, by default the current
+    one.
+    """
 
     def __init__(self, followed: Followed, *, verbose: bool, since: int | None = None) -> None:
         self._followed = followed
@@ -36,7 +40,7 @@ class TaskLog:
         log(f"{what} {how}, task {task['task_id']} (times in UTC)")
 
     def show(self) -> None:
-        """Print what has happened since the last call."""
+        """Print the events since the last call."""
         rows, self._first = [*self._first, *self._followed.take_changes()], []
         for row in sorted(rows, key=lambda row: (row["status"] == StepStatus.RUNNING, row["end"] or "")):
             if self._verbose:
@@ -70,7 +74,7 @@ class TaskLog:
             away = followed.away(row["node"])
             return f"started{away and f' after {away}'}"
         if order == SubStep.CLUSTER_REJOIN:
-            version = row["evidence"].get("version")  # as the node has reported it
+            version = row["evidence"].get("version")  # as reported by the node
             return f"rejoined running {version}" if version else "rejoined"
         if order == SubStep.TASK_STATUS_UPDATE and row["node"] not in self._done:
             self._done.add(row["node"])
@@ -86,7 +90,7 @@ class TaskLog:
     def _of_task(self, task: Document) -> None:
         waits, state, commands = task.get("waits"), "", tuple[str, ...]()
         if waits and (waits["kind"] != WaitKind.OTHER or task["at_rest"] or task["waiting_for"]):
-            # The ways out of other waits, such as --no-windows, are not the next step.
+            # Overrides for other waits, such as --no-windows, are not suggested as the next step.
             if waits["kind"] in {WaitKind.APPROVAL, WaitKind.PAUSE}:
                 answers = [one for at, one in enumerate(waits["actions"]) if not at or one == WaitAction.REJECT]
                 commands = commands_for(answers, waits["evidence"])

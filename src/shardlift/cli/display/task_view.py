@@ -1,4 +1,4 @@
-"""A task at a terminal: the view that redraws itself, and the block with which it ends."""
+"""The live terminal view of a task, and its final result block."""
 
 from __future__ import annotations
 
@@ -20,15 +20,17 @@ from shardlift.text.readable import counted, size
 
 QUESTION = "Or press y to approve it."
 _BOTH = "Or press y to approve it, or r to reject it."
-_ALL_SHOWN = 12  # nodes
-_WAITS_SHOWN = 3  # with more nodes at work, each gets one line
+_ALL_SHOWN = 12
+_WAITS_SHOWN = 3  # with more active nodes, each is limited to one line
 
 
 @dataclass
 class TaskView:
-    """`hop`: its place on an upgrade path, in words. `asks`: the question is open.
+    """The live view of a running task.
 
-    `confirms`: the operator has pressed `y` once, and must confirm the approval.
+    `hop`: a label for the task's position in an upgrade path.
+    `asks`: the approval prompt is shown.
+    `confirms`: the operator has pressed `y` once and must confirm the approval.
     """
 
     followed: Followed
@@ -39,13 +41,13 @@ class TaskView:
 
     @property
     def answers(self) -> dict[str, WaitAction]:
-        """Return what each key does while the canary waits."""
+        """The action for each key while the canary is waiting for approval."""
         offered = (self.followed.task.get("waits") or {}).get("actions", ())
         return {"y": WaitAction.APPROVE} | ({"r": WaitAction.REJECT} if WaitAction.REJECT in offered else {})
 
     @property
     def confirmation(self) -> str:
-        """Return why an approval must be confirmed. Empty if it need not be."""
+        """The reason why an approval must be confirmed, or an empty string if no confirmation is needed."""
         if not self.followed.summary:
             return "Shardlift could not check for a snapshot"
         for action in self.followed.summary["actions"]:
@@ -82,7 +84,7 @@ class TaskView:
             sheet.blank().lines.extend(below.lines)
 
     def _add_needs(self, sheet: Sheet, room: int) -> None:
-        """Add why it waits, and what a person can do. If the terminal is too low for that, print it above the view."""
+        """Add the wait reason and the operator's next steps, or print them above the view if they do not fit."""
         summary, needs = self.followed.summary, Sheet(sheet.console)
         if summary["detail"]:
             needs.text(detail_of(summary))
@@ -94,7 +96,7 @@ class TaskView:
             needs.print()
 
     def _add_nodes(self, sheet: Sheet, room: int) -> None:
-        """Add a line for each node. If they are too many, only for those at work, and count the others."""
+        """Add a line per node. If there are too many, list only the active nodes and count the rest."""
         nodes, first = self.followed.nodes, len(sheet.lines)
         at_work = [name for name in self.followed.task["current_nodes"] if not is_done(nodes[name][-1])]
         if len(nodes) <= _ALL_SHOWN:
@@ -104,7 +106,7 @@ class TaskView:
             del sheet.lines[first:]
         done = sum(is_done(rows[-1]) for rows in nodes.values())
         shown = at_work
-        if len(at_work) > room - 2:  # in a batch, most nodes wait for the one whose sub-step runs
+        if len(at_work) > room - 2:  # in a batch, most nodes are waiting for the one with a running sub-step
             shown = sorted(at_work, key=lambda name: all(one["status"] != StepStatus.RUNNING for one in nodes[name]))
             del shown[max(room - 3, 1) :]
         if done:
@@ -122,7 +124,7 @@ class TaskView:
             row(sheet, mark, name + " " * (max(widths) - width), words, took)
 
     def _node(self, sheet: Sheet, name: str, *, brief: bool) -> tuple[Text, str, str]:
-        """Return its mark, its state and its time. Nothing moves while it waits for a person."""
+        """Return a node's symbol, status text and elapsed time. Nothing is animated while waiting for an operator."""
         followed, rows = self.followed, self.followed.nodes[name]
         now = next((one for one in rows if not is_done(one)), None)
         if now is None:
@@ -151,7 +153,7 @@ def of_cluster(sheet: Sheet, live: Document) -> None:
 
 
 def verdict(followed: Followed) -> tuple[str, str]:
-    """Return the state and the sentence of a task that has ended. An older server has no summary."""
+    """Return the display state and headline of a finished task. Older servers send no summary."""
     task, summary = followed.task, followed.summary
     succeeded = task["status"] == TaskStatus.SUCCESS
     if succeeded and followed.live.get("result"):
@@ -165,7 +167,7 @@ def verdict(followed: Followed) -> tuple[str, str]:
 
 
 def after_verdict(sheet: Sheet, followed: Followed, retry: str, abort: str) -> None:
-    """Add how the cluster stands at the end, and what is left to do."""
+    """Add the cluster's final status and any remaining steps."""
     task, summary, live = followed.task, followed.summary, followed.live
     notes = live["notes"] if live and summary else task["fail_message"]
     if task["status"] == TaskStatus.SUCCESS:

@@ -1,4 +1,4 @@
-"""SIGTERM, which `timeout`, systemd and CI runners send. Without a server, it acts like the first Ctrl-C."""
+"""Handling of SIGTERM from `timeout`, systemd or a CI runner. Without a server, it acts like the first Ctrl-C."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ TERMINATED = 128 + signal.SIGTERM  # the exit code
 
 
 def handle_sigterm(session: Session) -> None:
-    """Install the handler for the rest of the process. Commands that serve replace it with their own."""
+    """Install the SIGTERM handler for the life of the process. Server commands replace it with their own."""
 
     def terminate(number: int, frame: FrameType | None) -> None:
         if not session.is_in_process:  # a server does the work, so there is nothing to finish

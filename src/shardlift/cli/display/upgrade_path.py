@@ -1,4 +1,4 @@
-"""An upgrade path that has begun: how it stands, and one line for each hop."""
+"""Output for a started upgrade path: its status, and one line per hop."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ _HOPS = {"SUCCESS": ("ok", "done"), "RUNNING": ("running", "running"), "WAITING"
 
 
 def print_upgrade_path(client: Client, path: Document, *, as_json: bool) -> None:
-    """Print the path. While it runs, the answer is the summary of its cluster, as on the page."""
+    """Print an upgrade path. While it is running, the headline is the cluster's summary, as in the web UI."""
     if as_json:
         print_json(path)
         return

@@ -1,4 +1,4 @@
-"""Follows a task to its end, and runs it if no server does."""
+"""Watching a task until it ends, and running it if no server does."""
 
 from __future__ import annotations
 
@@ -29,7 +29,10 @@ _KEY_S, _ASKING_S = 0.1, 2.0
 
 
 class CanaryIsWaitingError(Exception):
-    """Ends `--until approval`. It leaves `working` without waiting for the runner, which waits for the operator."""
+    """Raised to stop watching when `--until approval` reaches a waiting canary.
+
+    An exception exits `working` without waiting for the runner, which is itself waiting for the operator.
+    """
 
     def __init__(self, followed: Followed) -> None:
         super().__init__()
@@ -39,10 +42,10 @@ class CanaryIsWaitingError(Exception):
 def follow_task(
     session: Session, ref: str, *, may_ask: bool, since: int | None = None, undoing: bool = False
 ) -> Outcome:
-    """Follow the task to its end, and run it if no server does. `since`: the last revision that the operator knows.
+    """Follow a task until it ends, running it if no server does. The exit code is 0 on success, otherwise 1.
 
-    The code is 0 if the task succeeded, and otherwise 1. `undoing`: the operator has asked to undo the task, so the
-    outcome is that of the task that does so.
+    `since`: the last revision that the operator has seen.
+    `undoing`: the operator requested an undo, so the result is that of the task that performs it.
     """
     client, cluster_id, followed, task_id = session.client(), None, None, ref
     try:
@@ -51,7 +54,7 @@ def follow_task(
         if task["status"] == TaskStatus.RUNNING and not session.served():
             say(HERE)
         with working(session, task["cluster_id"], path=not session.served() and _is_last_hop(client, task)):
-            # The runner has started, so the summary describes a running task. Its events since `task` are news.
+            # The runner has started, so the summary describes a running task. Show any events since `task` was read.
             followed = Followed(client.get("tasks", task_id, summary=True))
             if since is None and task["status"] == TaskStatus.RUNNING and task["revision"] != followed.task["revision"]:
                 since = task["revision"]
@@ -60,7 +63,7 @@ def follow_task(
         print_waiting_canary(session, waiting.followed)
         return Outcome(0, waiting.followed.whole(), left_early=True)
     except KeyboardInterrupt:
-        if followed is not None and not followed.runs:  # it may have continued with the task that undoes this one
+        if followed is not None and not followed.runs:  # the watch may have moved on to the recovery task
             task_id = followed.told.get("undone_by") or task_id
         again, end = command("shardlift task watch {}", task_id), command("shardlift task abort {} --watch", task_id)
         again, end = _named(again, followed), _named(end, followed)
@@ -83,13 +86,16 @@ def find_upgrade_path(client: Client, ref: str) -> Document | None:
 
 
 def _is_last_hop(client: Client, task: Document) -> bool:
-    """Then this command also ends the upgrade path, which would otherwise block the next upgrade."""
+    """Return whether the task is the last hop of an upgrade path.
+
+    If so, this command must also finish the path, which would otherwise block the next upgrade.
+    """
     path = find_upgrade_path(client, task["cluster_id"])
     return path is not None and path["hops"][-1]["task_id"] == task["task_id"]
 
 
 def print_waiting_canary(session: Session, followed: Followed) -> None:
-    """Print what the operator must decide. A log already has that."""
+    """Print the decision that the canary is waiting for, unless the log output already contains it."""
     if can_redraw() and followed.summary:
         add_next_steps(add_summary(Sheet(stderr()), followed.summary).blank(), followed.summary, followed.told).print()
     if not session.served():
@@ -99,7 +105,7 @@ def print_waiting_canary(session: Session, followed: Followed) -> None:
 def follow_with_recovery(
     session: Session, followed: Followed, since: int | None, *, may_ask: bool, hop: str = ""
 ) -> Followed:
-    """Follow the task, and then the one that turns it round. Return the task whose end a person must read."""
+    """Follow a task and then its recovery task, if any. Return the one whose result should be shown."""
     client, is_news = session.client(), followed.runs or since is not None
     _Watcher(session, followed, since, may_ask=may_ask, hop=hop).follow()
     if followed.task["status"] == TaskStatus.SUCCESS or not (back_id := followed.told.get("undone_by")):
@@ -114,7 +120,7 @@ def follow_with_recovery(
 
 
 class _Watcher:
-    """Shows one task until it ends: as a view that redraws itself, or as a log."""
+    """Shows one task until it ends, either as a live view or as a log."""
 
     def __init__(
         self, session: Session, followed: Followed, since: int | None, *, may_ask: bool, hop: str = ""
@@ -136,7 +142,7 @@ class _Watcher:
             self._log.begin()
         with self._screen or nullcontext():
             self._show()
-            while followed.runs:  # ends with the task; its sub-steps are bounded in time
+            while followed.runs:  # terminates, because every sub-step has a timeout
                 if self._until_approval and followed.waits_for_people == WaitKind.APPROVAL:
                     raise CanaryIsWaitingError(followed)
                 if self._may_ask and followed.waits_for_people == WaitKind.APPROVAL:
@@ -169,7 +175,7 @@ class _Watcher:
                 say(f"warning: {warning}")
 
     def _ask(self) -> None:
-        """Ask until the wait for the approval ends, by a key here or by somebody else."""
+        """Prompt for the canary's approval until the user presses a key or the wait is resolved elsewhere."""
         followed, look_s, answer = self._followed, time.monotonic() + _ASKING_S, None
         with listening(sys.stdin) as keys:
             while followed.waits_for_people == WaitKind.APPROVAL:
@@ -185,24 +191,27 @@ class _Watcher:
         self._set_question(is_open=False)
         if answer is not None:
             rejects = answer is WaitAction.REJECT
-            if rejects:  # that may need a download
+            if rejects:  # may require a download
                 say("Checking the cluster and preparing the old version for the canary ...")
             try:
                 followed.update(self._client.post("tasks", followed.task["task_id"], answer))
-            except ShardliftError as error:  # somebody else may just have ended the task
+            except ShardliftError as error:  # another user may have just ended the task
                 remedy = f"; {error.remedy}" if rejects and error.remedy else ""
                 say(f"not {'rejected' if rejects else 'approved'}: {error.message}{remedy}")
                 followed.wait(self._client, rest=False, wait_s=0)
 
     def _read_answer(self, keys: Keys) -> WaitAction | None:
-        """An approval without a snapshot needs a second `y`. Any other key returns to the first question."""
+        """Return the action selected by a key press, if any.
+
+        An approval without a snapshot needs a second `y`. Any other key returns to the first prompt.
+        """
         view, key = self._view, keys.pressed()
         answer = view.answers.get(key)
         if view.confirms and answer is WaitAction.APPROVE:
             return answer
         if key and (view.confirms or (answer is WaitAction.APPROVE and view.confirmation)):
             self._set_question(is_open=False)
-            view.confirms, keys.ready = not view.confirms, False  # a double press must not answer the new question
+            view.confirms, keys.ready = not view.confirms, False  # a double press must not confirm the new prompt
             return None
         return answer
 
@@ -220,13 +229,16 @@ def print_end(followed: Followed, hop: str = "", *, path_goes_on: bool = False) 
     add_headline(sheet, state, f"{hop}: {sentence}" if hop else sentence)
     retry, abort = command("shardlift task retry {} --watch", name), command("shardlift task abort {}", name)
     after_verdict(sheet, followed, _named(retry, followed), _named(abort, followed))
-    if not (path_goes_on and followed.task["status"] == TaskStatus.SUCCESS):  # the wait of the path has it then
+    if not (path_goes_on and followed.task["status"] == TaskStatus.SUCCESS):  # otherwise the path's wait shows this
         add_way_back(sheet, followed.summary, followed.told if stderr().is_terminal else {})
     sheet.print()
 
 
 def _named(words: str, followed: Followed | None) -> str:
-    """A log keeps the id: when somebody reads it, the name of the cluster may mean a newer task."""
+    """Replace the task ID with a short reference, but only in a terminal.
+
+    Logs keep the ID, because the cluster name may refer to a newer task by the time they are read.
+    """
     return by_name(words, followed.told) if followed and stderr().is_terminal else words
 
 

@@ -1,4 +1,4 @@
-"""Follows the upgrade of a cluster, which may still be waiting for a snapshot, an earlier hop or another cluster."""
+"""Watching a cluster's upgrade, which may still be waiting for a snapshot, an earlier hop or another cluster."""
 
 from __future__ import annotations
 
@@ -58,9 +58,9 @@ def follow_started_task(session: Session, task: Document, *, may_ask: bool, sinc
 
 
 def supersedes(path: Document, task: Document | None) -> bool:
-    """Return whether the cluster's latest task is only a predecessor of the task that this upgrade path was to start.
+    """Return whether the upgrade path supersedes the cluster's latest task, because its next task has not started.
 
-    That includes a path that was aborted before its first task.
+    This includes a path that was aborted before its first task.
     """
     if task is not None and task["status"] == TaskStatus.RUNNING:
         return False
@@ -71,7 +71,7 @@ def supersedes(path: Document, task: Document | None) -> bool:
 
 
 def describe_pending(path: Document, ref: str) -> str:
-    """Return a sentence about an upgrade path that `supersedes` the latest task."""
+    """Describe an upgrade path that supersedes the cluster's latest task."""
     target = release_name(path["hops"][-1]["to"] or path["hops"][-1]["image_id"])
     if path["status"] != UpgradePathStatus.RUNNING:
         return f"The latest upgrade, to {target}, was aborted before its first task."
@@ -79,7 +79,7 @@ def describe_pending(path: Document, ref: str) -> str:
 
 
 def _describe_as_task(client: Client, outcome: Outcome, earlier_hops: int, last_hop: int | None) -> Outcome:
-    """Replace the path by its newest followed task. Without one, the path gets the documented task fields."""
+    """Replace the upgrade path in a result with its last watched task, or add null task fields if there is none."""
     path = outcome.document
     if path is None:
         return outcome
@@ -90,7 +90,10 @@ def _describe_as_task(client: Client, outcome: Outcome, earlier_hops: int, last_
 
 
 def follow_in_turn(session: Session, ref: str, *, may_ask: bool, last_hop: int | None = None) -> Outcome:
-    """Follow the upgrade path of a cluster, and first those that it waits for. Without a server, nothing else would."""
+    """Follow a cluster's upgrade path, after the earlier paths of its group.
+
+    Without a server, nothing else would run those earlier paths.
+    """
     client = session.client()
     path = client.get("clusters", ref, "route")
     if path["status"] == UpgradePathStatus.RUNNING and not path["hop"] and path.get("group_id"):
@@ -104,9 +107,9 @@ def follow_in_turn(session: Session, ref: str, *, may_ask: bool, last_hop: int |
 
 
 def follow_members(session: Session, members: Sequence[Document], last: str, *, may_ask: bool) -> Outcome | None:
-    """Follow each running path of a group. Return None once all have ended, and otherwise the outcome of the first.
+    """Follow each running path of a group. Return the result of the first unfinished one, or None if all ended.
 
-    It continues after an abort, because each later path ends only when a runner checks it.
+    This continues after an abort, because each later path ends only when a runner checks it.
     """
     client = session.client()
     for one in members:
@@ -121,7 +124,10 @@ def follow_members(session: Session, members: Sequence[Document], last: str, *, 
 
 
 def _runs(client: Client, member: Document) -> bool:
-    """Return whether its path runs, or the task of its aborted path, which may have a node to bring back."""
+    """Return whether a group member's upgrade path or one of its tasks is running.
+
+    The task of an aborted path may still have to restart a node.
+    """
     path = client.get("clusters", member["cluster_id"], "route")
     runs = any(one["status"] == UpgradePathStatus.RUNNING for one in (path, *path["hops"]))
     return runs and path["route_id"] == member["route"]["route_id"]

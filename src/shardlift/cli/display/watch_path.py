@@ -1,4 +1,4 @@
-"""Follows an upgrade path hop by hop, and runs it if no server does."""
+"""Watching an upgrade path hop by hop, and running it if no server does."""
 
 from __future__ import annotations
 
@@ -31,17 +31,17 @@ from shardlift.model.wait import FOR_PEOPLE
 from shardlift.text.printed import command
 from shardlift.text.readable import moment
 
-_LOOKS_MAX = 600  # the checks of a hop can take minutes
+_LOOKS_MAX = 600  # a hop's checks can take minutes
 _LOOK_S, _PATH_SUMMARY_S = 1.0, 10.0
 
 
 def follow_upgrade_path(
     session: Session, ref: str, *, may_ask: bool, is_new: bool = False, last_hop: int | None = None
 ) -> Outcome:
-    """Follow the tasks of an upgrade path to its end, and run them if no server does. `is_new`: it has just started.
+    """Follow an upgrade path's tasks until it ends, running them if no server does.
 
-    The code is 0 if it succeeded, and otherwise 1, also if it waits for an operator. With `last_hop`, the outcome is
-    that of this hop, which has not started yet.
+    The exit code is 0 on success and otherwise 1, including when the path waits for an operator. `is_new` means that
+    the path has just started. With `last_hop`, the result is that of this hop, which has not started yet.
     """
     client, again, cluster_id = session.client(), command("shardlift route watch {}", ref), None
     try:
@@ -61,7 +61,7 @@ def follow_upgrade_path(
     except KeyboardInterrupt:
         end = f"{command('shardlift route abort {}', ref)}; {again}"
         return report_interruption(session, cluster_id, again, end, lambda: client.get("clusters", ref, "route"))
-    has_failed = any(hop["status"] == TaskStatus.FAILED for hop in path["hops"])  # the retry is the next command then
+    has_failed = any(hop["status"] == TaskStatus.FAILED for hop in path["hops"])  # then the next command is a retry
     has_more = not has_succeeded or last_hop != path["hops_total"]
     if path["status"] == UpgradePathStatus.RUNNING and has_more and not (has_failed and session.served()):
         say(("its upgrade path has more hops; " if has_succeeded else "") + next_step(session, again))
@@ -80,7 +80,7 @@ def _follow_hops(session: Session, path: Document, *, may_ask: bool, is_new: boo
     is_past = known and known < path["hops_total"] and path["hops"][known - 1]["status"] == TaskStatus.SUCCESS
     shown = known if is_past else max(known - 1, 0)
     path = path if is_new else _request_new_check(client, path)
-    while shown != last_hop:  # ends with the path; each task is bounded in time
+    while shown != last_hop:  # terminates, because every task has timeouts
         path = _wait_for_hop(client, path, shown)
         if path["hop"] <= shown:
             break
@@ -98,13 +98,13 @@ def _follow_hops(session: Session, path: Document, *, may_ask: bool, is_new: boo
 
 
 def _goes_on(path: Document, shown: int) -> bool:
-    """Return whether the path is between two hops, and comes further without a person."""
+    """Return whether the upgrade path is between two hops and can continue without an operator."""
     for_people = path["waits"]["kind"] in FOR_PEOPLE if path.get("waits") else path["waiting_for"] is not None
     return path["status"] == UpgradePathStatus.RUNNING and path["hop"] <= shown and not for_people
 
 
 def _request_new_check(client: Client, path: Document) -> Document:
-    """Have a blocked hop checked again: the operator may have removed the cause since the last check."""
+    """Request a new check of a blocked hop, since the operator may have fixed the cause."""
     if (path.get("waits") or {}).get("kind") != WaitKind.HOP_BLOCKED or _is_due(path):
         return path
     try:
@@ -115,7 +115,7 @@ def _request_new_check(client: Client, path: Document) -> Document:
 
 
 def _is_due(path: Document) -> bool:
-    """Return whether Shardlift is about to try a blocked hop again. Its cause may be gone by now."""
+    """Return whether a blocked hop is due to be checked again, in which case its last result may be stale."""
     blocked = (path.get("waits") or {}).get("kind") == WaitKind.HOP_BLOCKED
     return blocked and (path["look_at"] is None or datetime.fromisoformat(path["look_at"]) <= datetime.now(UTC))
 
@@ -161,11 +161,11 @@ def _draw_path(sheet: Sheet, path: Document) -> None:
 def _print_end_of_path(client: Client, ref: str, path: Document) -> None:
     sheet, hops = Sheet(stderr()), path["hops"]
     done = sum(hop["status"] == TaskStatus.SUCCESS for hop in hops)
-    if path["status"] == UpgradePathStatus.SUCCESS:  # its last hop has said so
+    if path["status"] == UpgradePathStatus.SUCCESS:  # already reported by the last hop
         return
     if path["status"] != UpgradePathStatus.RUNNING:
         add_headline(sheet, "warn", f"The upgrade path of {ref} ended after {done} of {len(hops)} hops.")
-    elif done == path["hop"]:  # a hop that has failed has said what to do
+    elif done == path["hop"]:  # a failed hop has already printed its next steps
         if summary := client.get("clusters", path["cluster_id"], "route", summary=True).get("summary"):
             add_headline(sheet, summary["state"], f"{summary['sentence']}.")
             add_next_steps(sheet.text(detail_of(summary), indent=2).blank(), summary, {})

@@ -1,1 +1,1 @@
-"""`--help`: `pages.py` draws it from the commands' own options, and from the groups and examples in `words.toml`."""
+"""The `--help` output, which `pages.py` renders from the commands' options and the texts in `words.toml`."""

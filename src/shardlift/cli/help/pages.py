@@ -1,4 +1,4 @@
-"""The pages of `--help`: what it does, examples, and then commands or options in groups."""
+"""Rendering of `--help` pages: a description, examples, and grouped commands or options."""
 
 from __future__ import annotations
 
@@ -16,8 +16,8 @@ from rich.text import Text
 from shardlift.cli.display.layout import Sheet
 from shardlift.cli.display.output import stdout
 
-_FEW_OPTIONS = 7  # they need no groups
-_LABEL_MAX = 26  # columns; a longer option has its text on the next line
+_FEW_OPTIONS = 7  # up to this many options are not grouped
+_LABEL_MAX = 26  # columns; a longer label puts its description on the next line
 _WIDTH_MAX = 100
 
 
@@ -27,12 +27,12 @@ def words() -> dict[str, Any]:
 
 
 def examples(name: str) -> list[str]:
-    """Return whole commands for a name such as `task show`."""
+    """Return the full example command lines for a command such as `task show`."""
     return [f"shardlift {name} {rest}".rstrip() for rest in words()["examples"].get(name, ())]
 
 
 def print_root_help(root: Any, summaries: Mapping[str, str]) -> None:
-    """Print the first steps, and all commands."""
+    """Print the top-level help, with the first steps and all commands."""
     purpose, *more = _paragraphs(root)
     sheet = _sheet().text(purpose, style="bold").blank()
     sheet.table(["", ""], [(one, Text(why, "dim")) for one, why in words()["first_steps"]], indent=2)
@@ -66,7 +66,7 @@ def print_help(name: str, command: Any) -> None:
 
 
 def usage(name: str, command: Any) -> str:
-    """Return the command with its arguments, and with the options that it needs."""
+    """Return a command's usage line, with its arguments and required options."""
     if hasattr(command, "commands"):
         return f"shardlift {name} COMMAND"
     needed = (one for one in command.params if one.required or not _is_option(one))
@@ -75,7 +75,7 @@ def usage(name: str, command: Any) -> str:
 
 
 def _sheet() -> Sheet:
-    """A pager is a pipe too, and people read it."""
+    """Return an output buffer that wraps at the terminal width even in a pipe, which may lead to a pager."""
     sheet = Sheet(stdout())
     sheet.width = min(sheet.width, shutil.get_terminal_size().columns, _WIDTH_MAX)
     return sheet
@@ -111,7 +111,7 @@ def _is_option(parameter: Any) -> bool:
 
 
 def _label(name: str, parameter: Any) -> str:
-    """Return `CLUSTER`, `--watch`, `--canary, --no-canary` or `--to VERSION`."""
+    """Return a parameter's label, such as `CLUSTER`, `--watch`, `--canary, --no-canary` or `--to VERSION`."""
     first = str(parameter.opts[0])
     if not _is_option(parameter):
         return str(parameter.metavar or first.upper()).replace("[", "").replace("]", "")
@@ -130,7 +130,7 @@ def _choices(parameter: Any) -> list[str]:
 
 
 def _explained(parameter: Any) -> str:
-    """Return the help of a parameter, with its choices and its default."""
+    """Return a parameter's help text, including its choices and default."""
     sentences = [parameter.help or ""]
     if choices := _choices(parameter):
         sentences.append(f"One of: {', '.join(choices)}.")

@@ -1,4 +1,4 @@
-"""Suggestions for words that work in other programs. Shardlift does not accept them, so they are no promise."""
+"""Suggestions for commands and options that other tools have. They are not aliases, so they are not a public API."""
 
 from __future__ import annotations
 

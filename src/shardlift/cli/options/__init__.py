@@ -1,1 +1,1 @@
-"""Options that several commands share, and their completion in the shell."""
+"""Shared command options and shell completion."""

@@ -61,19 +61,19 @@ def policy_body(
     host_command: str | None,
     downtime: bool = False,
 ) -> dict[str, object]:
-    """Return how a task goes from node to node, as the API wants it."""
+    """Build the task policy for an API request from the command's options."""
     return {
         "canary": canary,
         "gates": gates_of(gate) if gate else None,
         "windows": windows_of(window),
         "by_hand": by_hand,
         "host_command": words_of(host_command or "", "--host-command"),
-        **({"downtime": True} if downtime else {}),  # an older server refuses the field
+        **({"downtime": True} if downtime else {}),  # older servers reject this field
     }
 
 
 def words_of(command: str, option: str) -> list[str]:
-    """Return a program and its arguments. Raises UsageError."""
+    """Split a command line into a program and its arguments. Raises UsageError for invalid quoting."""
     try:
         return shlex.split(command)
     except ValueError as error:
@@ -83,13 +83,16 @@ def words_of(command: str, option: str) -> list[str]:
 
 
 def types_of(text: str) -> str:
-    """Return node types in the words of CSS. People also say `data` or `cluster_manager`. The server checks them."""
+    """Convert role names such as `data` or `cluster_manager` to CSS node types. The server validates them."""
     words = (match_keyword(one, (*_OTHER_ROLES, *ROLES.values())) for one in listed(text))
     return ",".join(ROLES.get(_OTHER_ROLES.get(word, word), word) for word in words)
 
 
 def gates_of(words: Sequence[str]) -> dict[str, str]:
-    """Split each `NAME=VALUE`, and say how other forms were understood. The server checks them. Raises UsageError."""
+    """Parse `NAME=VALUE` gates, and print the normalized form of any written differently.
+
+    Raises UsageError for invalid syntax or duplicates. The server validates the names and values.
+    """
     named: dict[str, str] = {}
     for word in words:
         pairs = parse_value(gate_pairs, word, "--gate")
@@ -111,7 +114,10 @@ def _plain_gate(name: str, value: str) -> str:
 
 
 def windows_of(words: Sequence[str] | None) -> list[str]:
-    """Return the windows, and say how they were understood, also in local hours. The server checks them."""
+    """Return the maintenance windows, and print how each is interpreted, including in local time.
+
+    The server validates them.
+    """
     for word in words or ():
         with suppress(WrongValueError):
             plain, here = "; ".join(map(str, policy.Window.all_of(word))), here_words(word, datetime.now(UTC))

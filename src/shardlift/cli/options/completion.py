@@ -1,4 +1,4 @@
-"""What the shell offers after Tab. This only reads files: it creates no home, and asks no server."""
+"""Shell completion. It only reads files, and never creates a state directory or contacts a server."""
 
 from __future__ import annotations
 
@@ -13,23 +13,23 @@ import typer
 from shardlift.config.home import as_owner, default_home
 
 _WAIT_S = 0.2
-_HARMLESS = re.compile(r"[A-Za-z0-9_.-]+")  # a shell evaluates what it offers
+_HARMLESS = re.compile(r"[A-Za-z0-9_.-]+")  # the shell evaluates completions
 
 
 def cluster_names(context: typer.Context, incomplete: str) -> list[str]:
-    """Return the clusters of this home whose names begin like this. Return none for --url or a PostgreSQL database."""
+    """Return the cluster names with the given prefix. Empty with --url or a PostgreSQL database."""
     return _match(_query(context, "SELECT DISTINCT name FROM cluster ORDER BY name"), incomplete)
 
 
 def snapshot_names(context: typer.Context, incomplete: str) -> list[str]:
-    """Return the snapshots that Shardlift has taken of the cluster on the command line."""
+    """Return the matching snapshots that Shardlift has taken of the cluster named on the command line."""
     query = "SELECT snapshot_note.name FROM snapshot_note JOIN cluster ON cluster.id = cluster_id"
     names = _query(context, f"{query} WHERE ? IN (cluster.name, cluster.id) ORDER BY 1", _get_cluster(context))
     return _match(names, incomplete)
 
 
 def target_versions(context: typer.Context, incomplete: str) -> list[str]:
-    """Return the catalog's versions. For a known cluster, these are only the versions of its engine."""
+    """Return the matching catalog versions, limited to the cluster's engine if the cluster is known."""
     from shardlift.images.catalogue import Catalogue  # noqa: PLC0415 - slow to import, and only needed after Tab
 
     engines = _query(context, "SELECT engine FROM cluster WHERE ? IN (name, id)", _get_cluster(context))
@@ -47,7 +47,7 @@ def _match(names: Iterable[str], incomplete: str) -> list[str]:
 
 
 def _get_cluster(context: typer.Context) -> str:
-    """While an option lacks its value, the arguments have not been assigned yet."""
+    """Return the cluster argument, which is still unparsed while an option is missing its value."""
     return str(context.params.get("cluster") or next(iter(context.args), ""))
 
 
@@ -56,7 +56,7 @@ def _get_home() -> Path:
 
 
 def _query(context: typer.Context, statement: str, *values: str) -> list[str]:
-    """Return the first column, or nothing if the state directory has no readable SQLite database."""
+    """Run a query and return its first column. Empty if the state directory has no readable SQLite database."""
     if context.find_root().params.get("url") or os.environ.get("SHARDLIFT_URL"):
         return []
     import sqlite3  # noqa: PLC0415 - as above
@@ -64,7 +64,7 @@ def _query(context: typer.Context, statement: str, *values: str) -> list[str]:
     database = _get_home() / "shardlift.db"
     try:
         with as_owner(database.parent):
-            # SQLite would create these two files beside the database, unless it may take the database for immutable.
+            # SQLite would create these two files unless the database is opened as immutable.
             in_use = all(database.with_name(database.name + end).exists() for end in ("-wal", "-shm"))
             uri = f"{database.absolute().as_uri()}?{'mode=ro' if in_use else 'mode=ro&immutable=1'}"
             with closing(sqlite3.connect(uri, uri=True, timeout=_WAIT_S)) as connection:

@@ -1,4 +1,4 @@
-"""Options for the login to an existing cluster. No secret is ever an argument, because everyone can read those."""
+"""Credential options for existing clusters. Secrets are never passed as arguments, which all users can see."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def access_of(
     fingerprint: str | None,
     insecure: bool,
 ) -> Document:
-    """Return the access as the API expects it. Reads the secrets, and raises UsageError if one is missing."""
+    """Build the URL, credential and TLS fields of an API request. Raises UsageError if a secret is missing."""
     for url in urls.split(","):
         if "@" in url:
             raise UsageError(
@@ -78,7 +78,7 @@ def access_of(
 
 
 def ssh_login(ssh: str | None, sudo_password_file: str | None) -> Document | None:
-    """Return the login on the hosts as the API expects it. `ssh` is `USER@`, or `@` for the user in ~/.ssh/config."""
+    """Build the SSH credentials of an API request. `ssh` is `USER@`, or `@` for the user in ~/.ssh/config."""
     if ssh is None:
         if sudo_password_file is not None:
             raise UsageError(
@@ -120,7 +120,7 @@ def read_compose_variables(names: Sequence[str], compose: str | None) -> dict[st
 
 
 def host_access(ssh: str | None, sudo_password_file: str | None, *, here: bool, compose: str | None) -> Document:
-    """Return the fields of an adoption that lead to the hosts. An older server would refuse empty new fields."""
+    """Build the host access fields of an adoption request, omitting unset ones that older servers reject."""
     if here and ssh is not None:
         raise UsageError("--here and --ssh cannot be combined", field="--here", remedy="specify only one of them")
     if compose is None:
@@ -141,7 +141,7 @@ def host_access(ssh: str | None, sudo_password_file: str | None, *, here: bool, 
 
 
 def _refuse_password(user: str | None, option: str, instead: str) -> None:
-    """Raise UsageError for `USER:PASSWORD`, as curl takes it. No user's name has a colon."""
+    """Raise UsageError for a curl-style `USER:PASSWORD` value. Usernames never contain a colon."""
     if user is not None and ":" in user:
         raise UsageError(
             f"{option} contains a password, and every user on this machine can see command-line arguments",
@@ -153,7 +153,7 @@ def _refuse_password(user: str | None, option: str, instead: str) -> None:
 def _authorization(
     user: str | None, password_file: str | None, api_key_file: str | None, token_file: str | None
 ) -> str | None:
-    """Return the HTTP header. The environment may have the secret of each kind, too."""
+    """Return the Authorization header. Each kind of secret can also come from an environment variable."""
     if user is not None:
         password = _secret(password_file, "--password-file", "SHARDLIFT_CLUSTER_PASSWORD")
         if password is None:
@@ -181,7 +181,7 @@ def _secret(
 ) -> str | None:
     if file is None:
         value = os.environ.get(variable) or None
-        if value is None or read is secret_of:  # whoever sets a variable means each character of it
+        if value is None or read is secret_of:  # a password in a variable is used verbatim
             return value
         return read(value.encode(errors="surrogateescape"), variable, variable)
     name = "standard input" if file == "-" else file

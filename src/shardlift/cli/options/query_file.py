@@ -1,4 +1,4 @@
-"""Streams the file of `--queries`, so that a slow log of any size needs little memory. A pipe works too."""
+"""Streaming reader for the `--queries` file or pipe, so that a slow log of any size needs little memory."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _GZIP = b"\x1f\x8b"
 
 
 def read_query_file(file: Path) -> dict[str, object]:
-    """Return the fields for the request. Raises UsageError."""
+    """Read a query file and return the fields for the comparison request. Raises UsageError if it is unusable."""
 
     def invalid(problem: str, remedy: str) -> UsageError:
         return UsageError(f"{file} {problem}", field="--queries", value=str(file), remedy=remedy)
@@ -41,7 +41,7 @@ def read_query_file(file: Path) -> dict[str, object]:
 
 
 def _read_lines(file: Path) -> Iterator[tuple[str, int]]:
-    """Yield each line and its size in the file; UTF-16 counts half. An oversized line is truncated."""
+    """Yield each line and its size in the file, halved for UTF-16. Oversized lines are truncated."""
     with file.open("rb") as raw:
         source = gzip.GzipFile(fileobj=raw) if raw.peek(2).startswith(_GZIP) else raw
         wide = source.peek(2).startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))

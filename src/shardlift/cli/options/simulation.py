@@ -1,4 +1,4 @@
-"""Options of simulated clusters."""
+"""Command options for simulated clusters."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ Speed = Annotated[
 def simulation_of(
     data: str | None, indices: int | None, replicas: int | None, speed: float | None
 ) -> dict[str, int | float] | None:
-    """Return the given options by name, None if none was given. Raise UsageError."""
+    """Return the simulation options that were set, or None if there are none. Raises UsageError for a bad size."""
     options = {"indices": indices, "replicas": replicas, "speed": speed}
     given = {name: value for name, value in options.items() if value is not None}
     if data is not None:

@@ -1,4 +1,4 @@
-"""API keys and tokens in the forms in which the engines hand them out: bare, with their type, or as a JSON answer."""
+"""Parsing of API keys and tokens as the engines issue them: bare, with a scheme prefix, or in a JSON response."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from shardlift.config.reading import secret_of, text_of
 from shardlift.errors import UsageError
 
 _TYPE = re.compile(r"(?:authorization: *)?(?:apikey|bearer) +", re.IGNORECASE)
-_SENDABLE = re.compile(r"[!-~]+")  # what a header may contain, without spaces
+_SENDABLE = re.compile(r"[!-~]+")  # valid header characters, excluding spaces
 
 
 def api_key_of(content: bytes, file: str, field: str) -> str:
-    """Return the encoded API key. `content` may be the answer of `POST /_security/api_key`, or `id:api_key`."""
+    """Return the encoded API key. `content` can also be the response of `POST /_security/api_key`, or `id:api_key`."""
     answer = _answer(content, file, field)
     if answer is None:
         key = _bare(content, file, field)
@@ -29,7 +29,7 @@ def api_key_of(content: bytes, file: str, field: str) -> str:
 
 
 def token_of(content: bytes, file: str, field: str) -> str:
-    """Return the bearer token. `content` may be the answer of the call that made it."""
+    """Return the bearer token. `content` can also be the JSON response of the request that created it."""
     answer = _answer(content, file, field)
     if answer is None:
         return _bare(content, file, field)
@@ -49,7 +49,7 @@ def _answer(content: bytes, file: str, field: str) -> dict[str, Any] | None:
         return None
     except ValueError:
         return None
-    except RecursionError:  # JSON, but no answer of an engine
+    except RecursionError:  # JSON, but too deeply nested to be an engine response
         return {}
     return found if isinstance(found, dict) else None
 

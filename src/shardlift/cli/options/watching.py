@@ -1,4 +1,4 @@
-"""`--watch`, and the options that end it early. Their values reach the code that follows a task through the session."""
+"""The `--watch`, `--until` and `--timeout` options. The last two are stored in the session for the task watcher."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def _set_timeout(context: typer.Context, given: str | None) -> str | None:
     return given
 
 
-# Eager, so that the callbacks of the other two can read it.
+# Eager, so that the --until and --timeout callbacks can read it.
 Watch = Annotated[bool, typer.Option("--watch", is_eager=True, help="Show progress until the task ends.")]
 Until = Annotated[
     Milestone | None,
