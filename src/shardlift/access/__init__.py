@@ -1,1 +1,1 @@
-"""Who may do what, and who did: rights, keys, agencies, sign-ins and the audit log."""
+"""Access control: permissions, access keys, agencies, sessions and the audit log."""

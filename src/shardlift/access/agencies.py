@@ -1,7 +1,7 @@
-"""Agencies: named profiles of a project. Each allows some actions.
+"""Agencies, the named permission profiles that allow specific actions in a project.
 
-A project without an agency accepts every well-formed name, because CSS clients bring their own. From the first agency
-on, a request must name one that exists and allows its action.
+A project without agencies accepts any well-formed agency name, because CSS clients send their own. Once a project has
+an agency, each request must specify one that exists and allows the requested action.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _NAME = re.compile(r"[A-Za-z0-9_-]{1,64}")
 
 
 class Action(StrEnum):
-    """What an agency can allow."""
+    """An action that an agency can allow."""
 
     UPGRADE = "upgrade"
     AZ_MIGRATE = "az_migrate"
@@ -48,11 +48,11 @@ class Agency:
 
 
 class AgencyNameError(UsageError):
-    """The project has agencies, and none of that name."""
+    """Raised when the project has agencies, but none with the requested name."""
 
 
 class AgencyDeniedError(ShardliftError):
-    """The agency exists, but does not allow the action."""
+    """Raised when the agency exists but does not allow the requested action."""
 
     code = "not_permitted"
     exit_code = 3
@@ -60,7 +60,7 @@ class AgencyDeniedError(ShardliftError):
 
 @guarded
 class Agencies:
-    """The agencies of all projects."""
+    """Service for managing the agencies of all projects."""
 
     def __init__(self, store: KeyStore, clock: Clock) -> None:
         self._store = store
@@ -68,7 +68,7 @@ class Agencies:
 
     @needs(Right.MANAGE_PROJECTS)
     async def create(self, project_id: str, name: str, actions: tuple[str, ...]) -> Agency:
-        """Make an agency. Raises UsageError for a wrong name or action, and for a name that exists."""
+        """Create an agency. Raises UsageError for an invalid name or action, or a duplicate name."""
         if not _NAME.fullmatch(name):
             raise UsageError(
                 "an agency name must be 1 to 64 letters, digits, - or _",
@@ -99,15 +99,18 @@ class Agencies:
 
     @needs(Right.MANAGE_PROJECTS)
     async def delete(self, project_id: str, name: str) -> None:
-        """Delete an agency. Its tasks go on, and can be aborted but not retried. Raises NotFoundError."""
+        """Delete an agency, or raise NotFoundError if it does not exist.
+
+        Its tasks keep running. They can be aborted, but not retried.
+        """
         note("agency.delete", project_id=project_id, subject=name)
         await self._store.remove_agency(project_id, name)
 
     @needs(Right.RUN_TASKS)
     async def permit(self, project_id: str, name: str, kind: TaskKind) -> None:
-        """Raises AgencyNameError or AgencyDeniedError unless this agency allows tasks of this kind.
+        """Raise AgencyNameError or AgencyDeniedError unless the agency allows this kind of task.
 
-        While the project has no agency, every name is right, and so is none.
+        If the project has no agencies, any name is accepted, including an empty one.
         """
         found = {agency.name: agency for agency in await self.list(project_id)}
         if not found:

@@ -1,7 +1,7 @@
-"""The audit log: one record for each change that an API call or a command requests.
+"""The audit log, with one record for each change requested by an API call or a command.
 
-The call or command opens an `Act`, and writes the record at its end. In between, the service notes what it changes. An
-act has ids, names and codes, but no bodies, so it never holds a secret.
+The call or command opens an `Act`, the service annotates it with what it changes, and the record is written at the end.
+An entry holds IDs, names and codes but no request bodies, so it never contains a secret.
 """
 
 from __future__ import annotations
@@ -28,7 +28,10 @@ _act: ContextVar[Act | None] = ContextVar("shardlift_act", default=None)
 
 @dataclass(slots=True)
 class Act:
-    """One call or command while it runs. `actor`: an access key, or `user:NAME` for the command line."""
+    """The pending audit record of a running API call or command.
+
+    `actor` is an access key, or `user:NAME` for the CLI.
+    """
 
     door: str
     actor: str = ""
@@ -43,7 +46,7 @@ class Act:
 
 @contextmanager
 def acting(act: Act) -> Iterator[Act]:
-    """Send all notes to `act` while the context is open."""
+    """Make the given audit entry the current one for the duration of the context."""
     token = _act.set(act)
     try:
         yield act
@@ -63,7 +66,7 @@ def note(
     task_id: str | None = None,
     subject: str | None = None,
 ) -> None:
-    """Note what the current call or command changes. Without one, this does nothing."""
+    """Set the action and its targets on the current audit entry, if there is one."""
     act = _act.get()
     if act is None:
         return
@@ -76,7 +79,7 @@ def note(
 
 @guarded
 class Audit:
-    """The log of all projects."""
+    """The audit log of all projects."""
 
     def __init__(self, store: AuditStore, clock: Clock, *, records_max: int, days: int) -> None:
         self._store = store
@@ -84,16 +87,17 @@ class Audit:
         self._records_max = records_max
         self._age = timedelta(days=days)
 
-    @needs(Right.SIGN_IN)  # a refused sign-in has a record, too
+    @needs(Right.SIGN_IN)  # failed sign-ins are recorded too
     async def record(self, act: Act, outcome: str, code: str = "") -> None:
-        """Write the record. Now and then, the same transaction removes old and surplus records."""
+        """Write an audit record, occasionally pruning old and excess records in the same transaction."""
         now = self._clock.now()
-        # Links and sessions of read-only callers share the quota of sign-ins, or they could evict accepted changes.
+        # The links and sessions of read-only callers count against the sign-in quota, so that they cannot evict records
+        # of accepted changes.
         signin = act.action == SIGN_IN or (outcome == ACCEPTED and not may(Right.RUN_TASKS))
         row = AuditRow(id=0, at=now, signin=signin, outcome=outcome, code=code, **asdict(act))
         await self._store.add(row, records_max=self._records_max, before=now - self._age)
 
-    @needs(Right.SEE)  # the page of a task says who has done what
+    @needs(Right.SEE)  # the task page shows who performed each action
     async def list(
         self,
         project_id: str | None = None,
@@ -103,21 +107,24 @@ class Audit:
         task_id: str | None = None,
         only: AuditFilter | None = None,
     ) -> Page[AuditRow]:
-        """Return records, newest first: those of one project, or all, with refused sign-ins of unknown keys."""
+        """Return a page of audit records, newest first.
+
+        Without `project_id`, the result covers all projects and includes failed sign-ins with unknown keys.
+        """
         total, rows = await self._store.list(project_id, start, limit, task_id, only)
         return Page(total, rows)
 
     @needs(Right.VERIFY_AUDIT)
     async def verify(self) -> Verified:
-        """Compare the records of all projects with their digests."""
+        """Verify the audit records of all projects against their digests."""
         return await self._store.verify()
 
     @needs(Right.INTERNAL)
     async def prune(self) -> None:
-        """Remove records that are too old, and the oldest of each project and kind beyond the limit."""
+        """Delete expired records, and the oldest records that exceed the limit per project and kind."""
         await self._store.prune(self._records_max, self._clock.now() - self._age)
 
 
 def actor(row: AuditRow) -> str:
-    """Return who has acted, as people call them."""
+    """Return the display name of an audit record's actor."""
     return row.actor.removeprefix("user:").removeprefix("person:")

@@ -1,4 +1,4 @@
-"""Access keys: making, listing, rotating and revoking them, and finding the key of a request."""
+"""Creation, listing, rotation, revocation and lookup of access keys."""
 
 from __future__ import annotations
 
@@ -34,10 +34,10 @@ T = TypeVar("T")
 
 
 class _Cache(Generic[T]):
-    """Keeps what was read until any process commits to the database, and for 300 s at most.
+    """A cache whose entries expire after 300 seconds, or when any process commits to the database.
 
-    So a revoked key ends as fast as without a cache. Between two commits, a request needs no transaction and no
-    decryption.
+    Revoking a key therefore takes effect as quickly as without a cache. Between commits, a request needs neither a
+    transaction nor decryption.
     """
 
     def __init__(self) -> None:
@@ -53,7 +53,7 @@ class _Cache(Generic[T]):
 
 @guarded
 class Keys:
-    """The keys of all projects."""
+    """Service for managing the access keys of all projects."""
 
     def __init__(self, store: KeyStore, clock: Clock) -> None:
         self._store = store
@@ -65,16 +65,16 @@ class Keys:
 
     @needs(Right.MANAGE_MASTER_KEY)
     async def check(self) -> int:
-        """Check that the master key opens every secret, and return how many there are. A server does so at its start.
+        """Verify that the master key can decrypt every secret, and return the number of secrets.
 
-        Raises EncryptionError with a remedy.
+        The server calls this at startup. Raises EncryptionError with a remedy.
         """
         await self._store.forget_expired(self._clock.now())
         return await self._store.check()
 
     @needs(Right.MANAGE_PROJECTS)
     async def create_project(self, name: str) -> Credentials:
-        """Make a project with its first key, or neither."""
+        """Atomically create a project and its first access key."""
         project_id, new = uuid.uuid4().hex, _new_secrets()
         note("project.create", project_id=project_id, subject=name)
         await self._store.add(project_id, new, "", self._clock.now(), project_name=name)
@@ -82,9 +82,9 @@ class Keys:
 
     @needs(Right.MANAGE_PROJECTS)
     async def create_first_project(self, name: str, stage: Callable[[Credentials], None]) -> None:
-        """Make a project with its first key, unless there is any project.
+        """Create a project and its first access key, unless any project already exists.
 
-        `stage` gets the credentials within the transaction, before it commits.
+        `stage` is called with the credentials inside the transaction, before the commit.
         """
         project_id, new = uuid.uuid4().hex, _new_secrets()
         made = _credentials(project_id, name, new)
@@ -95,7 +95,10 @@ class Keys:
     async def create(
         self, project_id: str, name: str = "", *, administrator: bool = False, viewer: bool = False
     ) -> Credentials:
-        """Make one more key of a project. Only this answer has its secrets. `viewer`: it may only look."""
+        """Create an additional access key for a project, read-only if `viewer` is set.
+
+        This is the only time that the key's secrets are returned.
+        """
         if administrator and viewer:
             raise UsageError(
                 "a read-only key cannot be an administrator key",
@@ -114,7 +117,7 @@ class Keys:
 
     @needs(Right.INTERNAL)
     async def add(self, project_id: str, ak: str, sk: str, token: str) -> Credentials:
-        """Add a key with these secrets. Only for emulators and tests, whose keys everybody may know."""
+        """Add an access key with the given secrets. Only for emulators and tests, whose keys are public."""
         return await self._add(project_id, NewSecrets(ak, sk, token), "")
 
     async def _add(
@@ -133,7 +136,7 @@ class Keys:
 
     @needs(Right.MANAGE_PROJECTS)
     async def rotate(self, ak: str, overlap_s: int = OVERLAP_DEFAULT_S, project_id: str | None = None) -> Credentials:
-        """Give a key new secrets. The old ones count for `overlap_s` more seconds, at most 30 days."""
+        """Generate new secrets for a key. The old ones stay valid for `overlap_s` seconds, up to 30 days."""
         if not 0 <= overlap_s <= OVERLAP_MAX_S:
             raise UsageError(
                 f"the old secret can stay valid for 0 to {OVERLAP_MAX_S} seconds",
@@ -150,26 +153,30 @@ class Keys:
 
     @needs(Right.MANAGE_PROJECTS)
     async def revoke(self, ak: str, project_id: str | None = None, *, last: bool = False) -> KeyRow:
-        """Revoke a key at once. Raises UsageError for the last key of a project unless `last` is set."""
+        """Revoke a key immediately. Raises UsageError for a project's last key unless `last` is set."""
         ak = await self._as_stored(ak)
         note("key.revoke", project_id=project_id or await self._store.owner(ak), subject=ak)
         return await self._store.revoke(ak, project_id, last=last)
 
     async def _as_stored(self, ak: str) -> str:
-        """Shardlift makes AKs of capitals. Those that somebody has chosen may have small letters."""
+        """Convert an access key to uppercase if only that spelling exists in the database.
+
+        Generated access keys are uppercase, but user-chosen ones may contain lowercase letters.
+        """
         mistyped = ak != ak.upper() and not await self._store.owner(ak) and await self._store.owner(ak.upper())
         return ak.upper() if mistyped else ak
 
     @needs(Right.MANAGE_MASTER_KEY)
     async def rotate_master(self) -> tuple[str, str, int]:
-        """Make a new master key and encrypt every secret with it. Return (old id, new id, number of keys).
+        """Generate a new master key and re-encrypt every secret with it.
 
-        A running server finds the new key by itself.
+        Returns (old ID, new ID, number of keys). A running server picks up the new key automatically.
         """
         note("masterkey.rotate")
         encryption = self._store.encryption
         await self._store.prepare()
-        # Do not wait for the lock: its holder may be another request of this server, which could not go on meanwhile.
+        # Do not block on the lock: it may be held by another request in this server, which could not make progress
+        # meanwhile.
         with encryption.lock(timeout_s=0):
             old, new = encryption.begin_rotation()
             count = await self._store.reencrypt()
@@ -180,16 +187,16 @@ class Keys:
 
     @needs(Right.MANAGE_MASTER_KEY)
     def master_ids(self) -> tuple[str, ...]:
-        """Ids of the master keys in the file, the one that encrypts first."""
+        """Return the IDs of the master keys in the key file, starting with the one used for encryption."""
         return self._store.encryption.key_ids()
 
-    # finding the key of a request
+    # Key lookup for authentication
 
     @needs(Right.SIGN_IN)
     async def find(self, ak: str, *, fresh: bool = False) -> Key | None:
-        """Return the key with its secrets. `fresh`: read the database even if the cache has the key.
+        """Look up an access key, including its secrets. Pass `fresh` to bypass the cache.
 
-        Returns None for a key whose secret does not open, and logs an error.
+        If the secret cannot be decrypted, log an error and return None.
         """
         mark, now_s = self._store.database.mark(), self._clock.elapsed_s()
         known = None if fresh else self._found.get(ak, mark, now_s)
@@ -205,7 +212,7 @@ class Keys:
 
     @needs(Right.SIGN_IN)
     async def find_token(self, token: str) -> Key | None:
-        """The key that a token belongs to, without its secret."""
+        """Return the key that a token belongs to, without its secret, or None if the token is invalid."""
         digest = hashlib.sha256(token.encode()).hexdigest()
         mark, now_s, now = self._store.database.mark(), self._clock.elapsed_s(), self._clock.now()
         known = self._tokens.get(digest, mark, now_s)
@@ -219,7 +226,7 @@ class Keys:
 
     @needs(Right.SIGN_IN)
     def used(self, ak: str) -> None:
-        """Note the use of a key, at most once a minute. The request does not wait for this."""
+        """Update a key's last-used time in the background, at most once a minute."""
         now_s = self._clock.elapsed_s()
         noted_s = self._used.get(ak)
         if noted_s is not None and now_s - noted_s < _USED_EVERY.total_seconds():
@@ -231,14 +238,14 @@ class Keys:
 
     @needs(Right.INTERNAL)
     async def flush(self) -> None:
-        """Wait until all uses are written."""
+        """Wait until all pending last-used times have been written."""
         await asyncio.gather(*self._writing)
 
     async def _write_used(self, ak: str) -> None:
         try:
             await self._store.used(ak, self._clock.now(), _USED_EVERY)
         except ShardliftError as error:
-            # Only `last_used_at` is late; no request fails for it.
+            # This only leaves `last_used_at` stale, so it must not fail a request.
             _log.warning("last_use_not_noted", error=error.message)
 
 

@@ -1,9 +1,11 @@
-"""Rights: each request of the service names the one that it needs, and refuses a caller who lacks it.
+"""Permission checks: each service method declares the permission that its caller must have.
 
-The native API, CSS and the page only say who the caller is (`identify`), and which request a route is for (`serves`).
-What names no right is only for the owner of the home, so forgetting one opens nothing.
+The native API, the CSS API and the web UI only identify the caller (`identify`) and declare which service method a
+route calls (`serves`). A method that declares no permission is restricted to the owner of the state directory, so a
+forgotten declaration exposes nothing.
 
-Work without a caller needs no right. The runner has none: a task or a job was checked when it was stored.
+Code that runs without a caller needs no permission. This includes the runner, because tasks and jobs are authorized
+when they are stored.
 """
 
 from __future__ import annotations
@@ -24,7 +26,7 @@ T = TypeVar("T")
 
 
 class Level(IntEnum):
-    """How much a caller may do. Each level includes those before it."""
+    """A caller's access level. Each level includes the permissions of all lower levels."""
 
     ANYBODY = 0
     GUEST = 1
@@ -39,7 +41,7 @@ class Level(IntEnum):
 
 @unique
 class Right(Enum):
-    """The table of docs/security.md: the lowest level that has each right, and what it allows."""
+    """A permission with its minimum access level and description, as listed in docs/security.md."""
 
     SIGN_IN = Level.ANYBODY, "sign in"
     READ_DOCUMENTATION = Level.ANYBODY, "read the API documentation"
@@ -67,7 +69,7 @@ class Right(Enum):
     COMPARE = Level.OWNER, "compare responses, and view their values"
     ADD_IMAGES = Level.OWNER, "add images"
     MANAGE_MASTER_KEY = Level.OWNER, "manage the master key"
-    # Not in the table: what only the process itself calls, and what has forgotten its right.
+    # Not in the documented table: internal calls, and methods that declare no permission.
     INTERNAL = Level.OWNER, "run the server's background work"
     UNNAMED = Level.OWNER, "send a request that declares no permission"
 
@@ -76,7 +78,7 @@ class Right(Enum):
         self.allows = allows
 
 
-# For each level that a caller can lack: who has it, and how to get it.
+# For each level that a caller can lack: who has that level, and how to obtain it.
 _REFUSALS = {
     Level.GUEST: ("a signed-in user", "sign in"),
     Level.VIEWER: ("a key or an operator", "sign in with a key, or ask an administrator for the operator role"),
@@ -93,14 +95,14 @@ _REFUSALS = {
         advise("run the command, or `shardlift open`, on the server, as the user that runs it"),
     ),
 }
-_RIGHT = "shardlift_right"  # the attribute of a function that has its right
+_RIGHT = "shardlift_right"  # the function attribute that stores the required permission
 
 _level: ContextVar[Level | None] = ContextVar("shardlift_level", default=None)
 
 
 @contextmanager
 def calling(level: Level = Level.ANYBODY) -> Iterator[None]:
-    """Let all work in this context have a caller, also work that goes on in the background afterwards."""
+    """Enforce the given access level in this context, including background tasks that outlive it."""
     token = _level.set(level)
     try:
         yield
@@ -109,18 +111,21 @@ def calling(level: Level = Level.ANYBODY) -> Iterator[None]:
 
 
 def identify(level: Level) -> None:
-    """Note the level that the caller has proven. It counts until `calling` ends."""
+    """Set the authenticated caller's access level until the `calling` context exits."""
     _level.set(level)
 
 
 def may(right: Right) -> bool:
-    """Return whether the caller has this right. Work without a caller has all."""
+    """Return whether the current caller has the permission. Always true if there is no caller."""
     level = _level.get()
     return level is None or level.has(right)
 
 
 def require(right: Right, wish: str = "") -> None:
-    """Raise NotPermittedError unless the caller has this right. `wish`: replaces its words in the message."""
+    """Raise NotPermittedError unless the current caller has the permission.
+
+    `wish` replaces the permission's description in the error message.
+    """
     if not may(right):
         who, remedy = _REFUSALS[right.level]
         looks = "you have read-only access: " if _level.get() in {Level.GUEST, Level.VIEWER} else ""
@@ -128,7 +133,7 @@ def require(right: Right, wish: str = "") -> None:
 
 
 def needs(right: Right) -> Callable[[Callable[P, T]], Callable[P, T]]:
-    """Let a request of the service refuse callers without this right, before it does anything."""
+    """Return a decorator that checks the caller's permission before a service method runs."""
 
     def guard(request: Callable[P, T]) -> Callable[P, T]:
         @wraps(request)
@@ -143,7 +148,7 @@ def needs(right: Right) -> Callable[[Callable[P, T]], Callable[P, T]]:
 
 
 def guarded(part: type[T]) -> type[T]:
-    """Close each public method of a part of the service that names no right."""
+    """Restrict each public method of a service class to the owner, unless it declares a permission."""
     for name, method in list(vars(part).items()):
         if inspect.isfunction(method) and not name.startswith("_") and not hasattr(method, _RIGHT):
             setattr(part, name, needs(Right.UNNAMED)(method))
@@ -151,10 +156,10 @@ def guarded(part: type[T]) -> type[T]:
 
 
 def serves(request: Callable[..., object] | Right) -> Callable[[T], T]:
-    """Say which request of the service a route is for. A route that only shows something names a right instead.
+    """Return a decorator that makes a route require the same permission as a service method.
 
-    So a caller who may not send that request gets 403 before the route reads a body or looks for a cluster. A 400 or a
-    404 would show them what exists.
+    A read-only route passes a permission instead. An unauthorized caller then gets a 403 before the route reads the
+    body or looks up a cluster; a 400 or 404 would reveal what exists.
     """
 
     def mark(route: T) -> T:
@@ -165,5 +170,5 @@ def serves(request: Callable[..., object] | Right) -> Callable[[T], T]:
 
 
 def right_of(request: object) -> Right:
-    """Return the right that a request of the service or a route needs."""
+    """Return the permission that a service method or route requires."""
     return getattr(request, _RIGHT, Right.UNNAMED)

@@ -1,4 +1,4 @@
-"""Who is signed in to the page, and with which rights."""
+"""Sessions, sign-in links and user roles for the web UI."""
 
 from __future__ import annotations
 
@@ -19,18 +19,18 @@ from shardlift.text.remedy import advise
 
 LINK_S = 600
 SHARE_S = 7 * 86_400
-OWNER = "owner"  # the account of whoever can read the home
+OWNER = "owner"  # the account of anyone who can read the state directory
 _SESSION_S = 12 * 3600
 _RENEW_S = 3600
 _OF_GUESTS = ("share", "wall", "guest", "screen")
-_SESSIONS = {"link": "session", "share": "guest", "wall": "screen"}  # by the kind of their link
+_SESSIONS = {"link": "session", "share": "guest", "wall": "screen"}  # session kind by link kind
 _ROWS_OF_ONE, _ROWS_OF_LINK = 1000, 500
 _GUEST_OF = "guest of "
-_PERSON_MAX, _NAME_MAX, _OF_KEY = 64, 40, 8  # a guest's name has room for the maker's name and the start of the key
+_PERSON_MAX, _NAME_MAX, _OF_KEY = 64, 40, 8  # a guest's name fits the link creator's name and key prefix
 
 
 class Role(IntEnum):
-    """What a person may do on the page. Each role includes those before it."""
+    """A user's role in the web UI. Each role includes the permissions of all lower roles."""
 
     VIEWER = 1
     OPERATOR = 2
@@ -39,7 +39,7 @@ class Role(IntEnum):
 
     @classmethod
     def of(cls, level: Level) -> Role:
-        """Return the role of a key with this level, or of the owner."""
+        """Return the role that corresponds to the access level of a key or of the owner."""
         return next(role for role in cls if _LEVELS[role] is level)
 
 
@@ -53,7 +53,10 @@ _LEVELS = {
 
 @dataclass(frozen=True, slots=True)
 class Person:
-    """Somebody who is signed in. `project_id`: whose clusters they see, None for all. See SessionRow for the rest."""
+    """A user who is signed in to the web UI.
+
+    `project_id` is the project whose clusters the user can see, or None for all. See `SessionRow` for the other fields.
+    """
 
     name: str
     role: Role
@@ -65,41 +68,56 @@ class Person:
 
     @property
     def level(self) -> Level:
-        """Return the person's rights. A viewer without a key of their own has those of a guest, and shares no link."""
+        """The user's access level. A viewer without their own key is a guest and cannot share links."""
         if self.role is Role.VIEWER and (self.is_guest or not self.key):
             return Level.GUEST
         return _LEVELS[self.role]
 
     @property
     def guest(self) -> Person:
-        """Return who comes with a link that this person has shared."""
+        """The guest identity of anyone who opens a link shared by this user."""
         return replace(self, name=f"{_GUEST_OF}{self.name}"[:_PERSON_MAX], role=Role.VIEWER, is_guest=True)
 
     @property
     def maker(self) -> str:
-        """Return whose sign-in this is: that of a key or an account. Callers choose the name, so it comes last."""
+        """The access key or account that this user signed in with.
+
+        The user name is only a last resort, because callers can choose it.
+        """
         return self.ak or self.account or f"{self.project_id} {self.name.removeprefix(_GUEST_OF)}"
 
     @property
     def counted(self) -> str:
-        """Return under which name limits count the person. Guests cannot use up those of the link's maker."""
+        """The key that identifies this user for rate limiting.
+
+        Guests are counted separately, so that they cannot exhaust the limits of the user who shared the link.
+        """
         return f"{'guests' if self.is_guest else 'page'} of {self.maker}"
 
     @property
     def ends_all_links(self) -> bool:
-        """Return whether the person sees and ends the links of others. No key does; it can only revoke theirs."""
+        """Whether the user can list and revoke links shared by other users.
+
+        Never true for a user who signed in with a key, who can only revoke the other users' keys.
+        """
         return self.role >= Role.ADMINISTRATOR and not self.key
 
 
 def with_key(name: str, ak: str, name_max: int = _NAME_MAX) -> str:
-    """Return the name for the page and the audit log. The caller has chosen it, so it ends with their key, if any."""
+    """Return the user name to show in the web UI and the audit log.
+
+    Callers choose their own name, so the start of their access key, if any, is appended.
+    """
     key = f" (key {ak[:_OF_KEY]})"
     return f"{name.removesuffix(key)[:name_max]}{key}" if ak else name
 
 
 @dataclass(frozen=True, slots=True)
 class SharedLink:
-    """A link, or what is left of it. `until`: None once it opens no more. `guests`: how many are signed in with it."""
+    """A shared link, which may have expired while its sessions are still active.
+
+    `until` is None once the link has expired. `guests` is the number of guests signed in with it.
+    """
 
     id: str
     by: str
@@ -110,7 +128,7 @@ class SharedLink:
 
 @dataclass(frozen=True, slots=True)
 class Opened:
-    """A new session. `lasts`: it is that of a wall, so it shall outlive the browser."""
+    """A newly created session. `lasts` is true for a wall display, whose session survives a browser restart."""
 
     token: str
     lasts: bool
@@ -118,7 +136,10 @@ class Opened:
 
 @guarded
 class Sessions:
-    """Sessions and links. Only their digests are stored, so nobody can read a token from the database."""
+    """Service for managing sessions and sign-in links.
+
+    Only token digests are stored, so tokens cannot be recovered from the database.
+    """
 
     def __init__(self, store: SessionStore, clock: Clock) -> None:
         self._store = store
@@ -126,10 +147,10 @@ class Sessions:
 
     @needs(Right.SHARE)
     async def link(self, person: Person, *, shared: bool = False, wall: bool = False) -> str:
-        """Return the token of a link that signs a person in: once within ten minutes, or `shared`, for a week.
+        """Create a sign-in link and return its token.
 
-        Everybody who has a shared link can use it, so it only lets them look. `wall`: its sessions last while they are
-        in use, and a week longer.
+        A personal link works once, within ten minutes. A `shared` link works for a week and is read-only, because
+        anyone who has it can use it. With `wall`, its sessions last until a week after their last use.
         """
         if shared and person.role is not Role.VIEWER:
             raise UsageError("a shared link is always read-only", remedy="share it with the viewer role")
@@ -139,13 +160,13 @@ class Sessions:
 
     @needs(Right.SIGN_IN)
     async def behind(self, link: str) -> Person | None:
-        """Return as whom the link signs in, if it works."""
+        """Return the user that a link signs in as, or None if the link is invalid."""
         row = await self._store.find(token_digest(link), self._clock.now())
         return _person(row) if row is not None and row.kind in _SESSIONS else None
 
     @needs(Right.SIGN_IN)
     async def open(self, link: str) -> Opened:
-        """Return a new session for this link. Raises NotFoundError if the link no longer works."""
+        """Create a session from a sign-in link. Raises NotFoundError if the link is no longer valid."""
         digest = token_digest(link)
         row = await self._store.find(digest, self._clock.now())
         works = row is not None and row.kind in _SESSIONS and (row.kind != "link" or await self._store.remove(digest))
@@ -160,17 +181,17 @@ class Sessions:
 
     @needs(Right.SIGN_IN)
     async def begin(self, person: Person) -> str:
-        """Return the token of a new session."""
+        """Create a session for the user and return its token."""
         return await self._add(person, "session", _SESSION_S)
 
     @needs(Right.SIGN_IN)
     async def find(self, token: str) -> Person | None:
-        """Return who is signed in with this token."""
+        """Return the user who is signed in with the token, or None."""
         return (await self.find_all([token])).get(token)
 
     @needs(Right.SIGN_IN)
     async def find_all(self, tokens: Collection[str]) -> dict[str, Person]:
-        """Return who is signed in, by their token. The session of a wall lasts a week from now."""
+        """Map session tokens to their users, and extend wall display sessions to a week from now."""
         now, given = self._clock.now(), {token_digest(token): token for token in tokens}
         rows = [row for row in await self._store.find_all(given, now) if row.kind in _SESSIONS.values()]
         for row in rows:
@@ -180,7 +201,7 @@ class Sessions:
 
     @needs(Right.SHARE)
     async def shared(self, person: Person) -> list[SharedLink]:
-        """Return the links that the person can end, the newest first."""
+        """Return the shared links that the user can revoke, newest first."""
         now, by_link = self._clock.now(), defaultdict(list)
         for row in await self._store.of_kinds(_OF_GUESTS, _makers(person), now):
             by_link[row.link_sha256 or row.token_sha256].append(row)
@@ -189,7 +210,7 @@ class Sessions:
 
     @needs(Right.SHARE)
     async def end_shared(self, person: Person, link_id: str | None = None) -> None:
-        """End this one of the links that the person can end, or all of them, and their sessions."""
+        """Revoke the given shared link, or all that the user can revoke, and end their sessions."""
         note("page.unshare", subject=person.name)
         if link_id is not None and all(one.id != link_id for one in await self.shared(person)):
             raise NotFoundError("you have no such shared link", remedy="it may have expired already")
@@ -210,8 +231,8 @@ class Sessions:
 
 
 def _person(row: SessionRow) -> Person:
-    name = with_key(row.person, row.ak, len(_GUEST_OF) + _NAME_MAX)  # older versions have stored names without it
-    # 5a164b9 gives its guests the kind `session`.
+    name = with_key(row.person, row.ak, len(_GUEST_OF) + _NAME_MAX)  # older versions stored no key suffix
+    # Version 5a164b9 stores guest sessions with the kind `session`.
     is_guest = row.kind in _OF_GUESTS or (row.role == Role.VIEWER and row.person.startswith(_GUEST_OF))
     return Person(name, Role(row.role), row.project_id, row.key_sha256, row.ak, row.account, is_guest)
 

@@ -1,4 +1,4 @@
-"""Injects faults into the answers to CSS calls: errors, delays and cut connections."""
+"""Fault injection for CSS API responses: errors, delays and dropped connections."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from shardlift.server.http_server import CUT
 from shardlift.simulator import faults
 from shardlift.simulator.clusters import SimulatedCluster, SimulatedClusters
 
-WAS_CUT = "shardlift.was_cut"  # in the scope of a request
+WAS_CUT = "shardlift.was_cut"  # ASGI scope key
 
 _PATH = re.compile(r"/v[12]\.0/([0-9A-Za-z]{1,64})/clusters(?:/([0-9a-fA-F-]{36})(?:/.*)?)?")
 _ROWS = (
@@ -40,9 +40,9 @@ _RETRY_LATER = frozenset({429, 503})
 
 
 class AnswerFaults:
-    """Middleware that injects the faults of a cluster, but only into requests of its own project.
+    """Middleware that injects a cluster's faults into requests from the project that owns the cluster.
 
-    The list of clusters gets the faults of all clusters of that project.
+    A request that lists clusters is subject to the faults of all clusters in the project.
     """
 
     def __init__(self, app: ASGIApp, *, clusters: SimulatedClusters) -> None:
@@ -62,7 +62,7 @@ class AnswerFaults:
         except ApiError as error:
             await error.response()(scope, receive, send)
             return
-        call = call_of(scope) if scope["method"] == "GET" or may(Right.RUN_TASKS) else None  # the route refuses it
+        call = call_of(scope) if scope["method"] == "GET" or may(Right.RUN_TASKS) else None  # the route rejects it
         found = (faults.fault_of_call(one, call) for one in faulty if call and one.project_id == caller.project_id)
         fault = next(filter(None, found), None)
         if fault is None:
@@ -71,7 +71,7 @@ class AnswerFaults:
             await self._meet(fault, scope, body, send)
 
     def _faulty(self, project_id: str, cluster_id: str | None) -> list[SimulatedCluster]:
-        """Return the simulated clusters of the path that have faults of calls."""
+        """Return the simulated clusters that match the request path and have active API call faults."""
         try:
             if cluster_id is None:
                 clusters = self._clusters.loaded()
@@ -80,7 +80,7 @@ class AnswerFaults:
             mine = (one for one in clusters if one.project_id == project_id)
             return [one for one in mine if any(fault.kind is FaultKind.CALL for fault in faults.listed(one))]
         except DriverError:
-            return []  # the call itself will report it
+            return []  # the route will report the error
 
     async def _meet(self, fault: Fault, scope: Scope, body: Body, send: Send) -> None:
         if fault.lost:
@@ -90,7 +90,7 @@ class AnswerFaults:
             scope[WAS_CUT] = True
             scope[CUT]()
             while (await body.again())["type"] != "http.disconnect":
-                pass  # then the answer below reaches only the audit log
+                pass  # after the disconnect, only the audit log sees the response below
         elif fault.status is None:
             await self._app(scope, body.again, send)
             return

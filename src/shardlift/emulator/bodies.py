@@ -1,4 +1,4 @@
-"""The body of a request, for middleware that must read it before the route does."""
+"""Request body buffering for middleware that must read the body before the route does."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from starlette.types import Message, Receive
 
 
 class Body:
-    """The messages of a request, which can be read twice."""
+    """An ASGI receive callable that buffers messages so that they can be read a second time."""
 
     def __init__(self, receive: Receive) -> None:
         self._receive = receive

@@ -1,4 +1,4 @@
-"""The names of the CSS calls, as faults and the journal of requests have them."""
+"""Names of the CSS API operations, as used by faults and the request journal."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from shardlift.server.app import CSS_ROUTERS
 
 
 def _name(route: APIRoute) -> str:
-    """All versions of a restart have the same name."""
+    """Return a route's operation name. All API versions of a restart operation share one name."""
     if route.name.startswith("rolling_"):
         return "rolling_restart"
     return "restart_cluster" if route.name.startswith("restart_") else route.name
@@ -24,11 +24,11 @@ CALLS = tuple(sorted({name for name, _ in _ROUTES}))
 
 
 def call_of(scope: Scope) -> str | None:
-    """Return the name of the call, None if Shardlift has no such call."""
+    """Return the name of the CSS API operation that a request matches, or None."""
     return next((name for name, route in _ROUTES if route.matches(scope)[0] is Match.FULL), None)
 
 
 def check_call(call: str | None, known: Sequence[str] = CALLS) -> None:
-    """Raise UsageError for a name that no call has."""
+    """Raise UsageError if the operation name is unknown."""
     if call is not None and call not in known:
         raise UsageError(f"unknown call {call!r}", field="call", value=call, remedy=f"use one of {', '.join(known)}")

@@ -1,4 +1,4 @@
-"""Routes that only the emulator has: its journal of requests, and the reset."""
+"""Emulator-only routes for the request journal and for resetting the emulator."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ router = APIRouter(prefix="/api/v1/emulator", tags=["native"])
 
 
 class _Emulation(Protocol):
-    """What these routes use of the running emulator."""
+    """The interface of the running emulator that these routes use."""
 
     account: Account | None
     journal: Journal
@@ -35,7 +35,7 @@ class RequestList(BaseModel):
 
 
 async def _emulation(request: Request, caller: SignedIn) -> _Emulation:
-    """Return the emulation if the caller is of its own project, or has more rights."""
+    """Return the running emulator if the caller is in its project or has a higher access level."""
     found = cast("_Emulation", request.app.state.emulation)
     if found.account is None or (caller.level <= Level.PROJECT and caller.project_id != found.account.project_id):
         raise ApiError(NOT_PERMITTED)

@@ -1,4 +1,4 @@
-"""Adds, lists and clears faults of simulated clusters."""
+"""Requests to add, list and clear faults on simulated clusters."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _STATUS = 500
 _BODY_MAX_BYTES = 16_384
 _ANSWER = ("status", "message", "code", "body")
 _EXCLUDED = {"cut": _ANSWER, "body": ("message", "code")}
-# By kind: the required fields, and the optional ones.
+# Required and optional fields for each kind of fault.
 _FIELDS: Mapping[FaultKind, tuple[frozenset[str], frozenset[str]]] = {
     FaultKind.STEP: (frozenset({"order"}), frozenset({"node", "times", "message"})),
     FaultKind.CALL: (frozenset({"call"}), frozenset({*_ANSWER, "times", "lost", "delay_s", "cut"})),
@@ -96,14 +96,14 @@ class FaultRequest(BaseModel):
 
 @guarded
 class Faults:
-    """Adds, lists and clears the faults of one cluster at a time."""
+    """Service for adding, listing and clearing the faults of a simulated cluster."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
 
     @needs(Right.ADD_FAULTS)
     async def add(self, ref: str, request: FaultRequest, project_id: str | None = None) -> Fault:
-        """Start a fault. Raises UsageError with the wrong field, or for a real cluster."""
+        """Inject a fault. Raises UsageError if a field is invalid or the cluster is not simulated."""
         cluster = await self._service.cluster(ref, project_id)
         simulated = self._simulated(cluster)
         _check(request)
@@ -135,7 +135,10 @@ class Faults:
 
     @needs(Right.ADD_FAULTS)
     async def clear(self, ref: str, fault_id: str | None, project_id: str | None = None) -> tuple[Fault, ...]:
-        """End one fault, or all with None, and repair what they broke. Returns them. Raises NotFoundError."""
+        """Clear one fault, or all if `fault_id` is None, and undo their effects.
+
+        Returns the cleared faults. Raises NotFoundError.
+        """
         return faults.clear(
             self._simulated(await self._service.cluster(ref, project_id)), fault_id and fault_id.lower()
         )
@@ -153,12 +156,12 @@ class Faults:
 
 
 def simulated_clusters(backend: Backend) -> SimulatedClusters | None:
-    """Return the simulated clusters of a home. None for the backends of tests."""
+    """Return the backend's simulated clusters, or None for a test backend."""
     return backend.simulated if isinstance(backend, Backends) else None
 
 
 def _status(request: FaultRequest) -> int | None:
-    """Return the status of the answer, None if the fault causes no error answer."""
+    """Return the HTTP status that a fault causes, or None if it causes no error response."""
     only_late = request.delay_s and not request.lost and all(getattr(request, name) is None for name in _ANSWER)
     return None if request.kind is not FaultKind.CALL or request.cut or only_late else request.status or _STATUS
 
@@ -192,6 +195,9 @@ def _check(request: FaultRequest) -> None:
 
 
 def _node_name(cluster: Cluster, ref: str) -> str:
-    """A fault harms no real node, so a position counts whatever the numbers in the names are."""
+    """Resolve a node name, ID or position to the node's name.
+
+    Faults cannot harm real nodes, so a position is accepted regardless of the numbers in the node names.
+    """
     positions = {str(position): node for position, node in enumerate(cluster.nodes, 1)}
     return (cluster.find(ref) or positions.get(ref) or one_node(cluster, ref, "node", UsageError)).name

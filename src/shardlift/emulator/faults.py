@@ -1,4 +1,4 @@
-"""Faults of simulated clusters: the routes of /api/v1/faults."""
+"""The /api/v1/faults routes, which manage faults on simulated clusters."""
 
 from __future__ import annotations
 
@@ -98,7 +98,7 @@ async def clear_fault(
 
 
 def fault_document(fault: Fault) -> FaultDocument:
-    """Return the fault as the API and `--json` show it."""
+    """Convert a fault to the document used in API responses and `--json` output."""
     same = {name: getattr(fault, name) for name in FaultDocument.model_fields.keys() - {"fault_id", "added_at"}}
     return FaultDocument(fault_id=fault.id, added_at=iso_time(fault.added_at), **same)
 
@@ -108,11 +108,12 @@ def fault_list(found: tuple[Fault, ...]) -> FaultList:
 
 
 def create_app_with_faults(service: Service) -> FastAPI:
-    """Return the app of `shardlift serve`, whose simulated clusters can have faults."""
+    """Create the application for `shardlift serve`, with fault injection for simulated clusters."""
     app = create_app(service)
     app.include_router(router, responses=NATIVE_ERRORS)
     clusters = simulated_clusters(service.backend)
     if clusters is not None:
-        # Around the innermost one, which answers polls. So faults also get a request id and a line in the audit log.
+        # Insert just outside the innermost middleware, which handles polls, so that injected responses also get a
+        # request ID and an audit record.
         app.user_middleware.insert(-1, Middleware(AnswerFaults, clusters=clusters))
     return app

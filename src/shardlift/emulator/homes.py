@@ -1,4 +1,4 @@
-"""Temporary homes of emulators."""
+"""Temporary state directories for emulators."""
 
 from __future__ import annotations
 
@@ -12,16 +12,17 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-_TEMPORARY = "shardlift-emulated-"  # not `emulate-`: older versions lock no folder, and their emulators may still run
-_LOCKED_WITHIN_S = 60  # a process locks its new folder long before that
-_MEMORY = Path("/dev/shm")  # noqa: S108  (a file system in memory; our folder in it has a random name)
+_TEMPORARY = "shardlift-emulated-"  # not `emulate-`: older versions use it without a lock and may be running
+_LOCKED_WITHIN_S = 60  # far longer than a process needs to lock its new directory
+_MEMORY = Path("/dev/shm")  # noqa: S108  (in-memory file system; our subdirectory has a random name)
 
 
 @contextmanager
 def temporary_home(base: Path | None = None) -> Iterator[Path]:
-    """Create a temporary folder, in memory if possible, and remove it at the end.
+    """Create a temporary directory, in memory if possible, and remove it on exit.
 
-    Its process locks it. Folders that killed processes have left in the same place are removed first.
+    The directory is locked while in use. Stale directories that killed processes left in the same location are removed
+    first.
     """
     if base is None:
         base = _MEMORY if os.access(_MEMORY, os.W_OK) else Path(tempfile.gettempdir())
@@ -37,12 +38,12 @@ def temporary_home(base: Path | None = None) -> Iterator[Path]:
 
 
 def _remove_left(base: Path) -> None:
-    """Remove our own folders that no process uses."""
+    """Remove the current user's emulator directories that no process is using."""
     mode = base.stat().st_mode
     if mode & stat.S_IWOTH and not mode & stat.S_ISVTX:
-        return  # here, another user could replace a folder after we have looked at it
+        return  # another user could swap a directory between the check and the removal
     for path in base.glob(f"{_TEMPORARY}*"):
-        with suppress(OSError):  # it has gone, or belongs to another user, or its process holds the lock
+        with suppress(OSError):  # already removed, owned by another user, or still locked
             found = path.lstat()
             if found.st_uid != os.geteuid() or time.time() - found.st_mtime < _LOCKED_WITHIN_S:
                 continue

@@ -1,4 +1,4 @@
-"""Tokens for a user and a password, as the identity service (IAM, Keystone v3) gives them to clients of CSS."""
+"""Emulation of the identity service (IAM, Keystone v3) that issues password-based tokens to CSS clients."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ router = APIRouter(include_in_schema=False)
 
 @dataclass(frozen=True, slots=True)
 class Account:
-    """The one user of an emulator. The emulator accepts any domain and any project name."""
+    """The emulator's only user account. Any domain and project name are accepted."""
 
     user: str
     password: str
@@ -43,7 +43,7 @@ class _SignIn(BaseModel):
 @router.get("/v3")
 @serves(Right.SIGN_IN)
 async def version(request: Request) -> dict[str, Any]:
-    """OpenStack clients request this first."""
+    """Return the identity API version document, which OpenStack clients request first."""
     return {"version": {"id": "v3.6", "status": "stable", "links": [{"rel": "self", "href": f"{request.base_url}v3"}]}}
 
 
@@ -57,7 +57,7 @@ async def create_token(request: Request) -> JSONResponse:
         wrong = "The username or password is incorrect."
         raise ApiError(UNAUTHENTICATED, wrong, {"error": {"code": 401, "title": "Unauthorized", "message": wrong}})
     now, domain = datetime.now(UTC), {"id": account.project_id, "name": asked.domain}
-    region = asked.project.partition("_")[0]  # a project has the name of its region, or begins with it
+    region = asked.project.partition("_")[0]  # a project's name is, or starts with, its region
     places = {"identity": "v3", "css": f"v1.0/{account.project_id}"}
     token = {
         "methods": ["password"],

@@ -1,4 +1,4 @@
-"""Images that only the emulator has: patches for the upgrade type `same`, and those with names from production."""
+"""Emulator-only images: patches for the upgrade type `same`, and custom images with production names."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ _OWN = re.compile(
     r"(?P<name>(?P<version>(?P<major>\d{1,2})\.\d{1,3}\.\d{1,3})_[\w.-]{1,40})(=(?P<id>[\w-]{1,64}))?", re.ASCII
 )
 _FIRST_ELASTICSEARCH = 5
-_OWN_PRIORITY = 2000  # above all that are shipped or added
+_OWN_PRIORITY = 2000  # higher than any bundled or added image
 
 
 def patch_of(present: Image, images: Sequence[Image], now: datetime) -> Image:
-    """Return a newer image of the same version. It names the same archive."""
+    """Create a newer image with the same engine version and archive as the given one."""
     alike = [image for image in images if image.reference == present.reference]
     taken = {image.display_name for image in images}
     names = ((number, f"{present.version}_1.{number}.0_{now:%m%d}") for number in itertools.count(len(alike)))
@@ -37,7 +37,10 @@ def patch_of(present: Image, images: Sequence[Image], now: datetime) -> Image:
 
 
 def own_images(texts: Sequence[str], images: Sequence[Image]) -> list[Image]:
-    """Return an image for each `NAME` or `NAME=ID`. Later ones are newer. Raises UsageError."""
+    """Build an image from each `NAME` or `NAME=ID` string, treating later entries as newer.
+
+    Raises UsageError for an invalid name.
+    """
     return [_own(text, images, _OWN_PRIORITY + place) for place, text in enumerate(texts)]
 
 

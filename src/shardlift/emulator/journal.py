@@ -1,4 +1,4 @@
-"""The journal of requests: what clients have sent to the CSS API, for tests to assert on."""
+"""The request journal, which records CSS API requests for tests to assert on."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ class RequestDocument(BaseModel):
 
 
 class Journal:
-    """The newest requests, oldest first. `dropped`: how many older ones it has forgotten."""
+    """A bounded log of recent requests, oldest first. `dropped` counts the evicted requests."""
 
     def __init__(self) -> None:
         self.requests: deque[RequestDocument] = deque(maxlen=_REQUESTS_MAX)
@@ -60,7 +60,10 @@ class Journal:
 
 
 class Recording:
-    """Writes each request into the journal before its answer leaves. It ignores the native API and the page."""
+    """Middleware that records each request in the journal before the response is sent.
+
+    Requests to the native API and the web UI are ignored.
+    """
 
     def __init__(self, app: ASGIApp, *, journal: Journal) -> None:
         self._app = app
@@ -72,7 +75,7 @@ class Recording:
             return
         body, content, signs_in = Body(receive), b"", scope["path"] == TOKENS
         request = Request(scope, body)
-        with suppress(ApiError, ClientDisconnect):  # the route meets the same
+        with suppress(ApiError, ClientDisconnect):  # the route will hit the same error
             content = await read_body(request)
         entry = RequestDocument(
             at=iso_time(datetime.now(UTC)),
@@ -97,7 +100,7 @@ class Recording:
 def _parsed(text: str) -> object:
     try:
         found = json.loads(text)
-        to_json(found)  # it fails on deep nesting and on broken Unicode, and would break the whole list
+        to_json(found)  # deep nesting or invalid Unicode fails here instead of breaking the whole list
     except (ValueError, RecursionError):
         return text or None
     return found

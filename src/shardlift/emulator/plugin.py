@@ -1,4 +1,7 @@
-"""The pytest plugin. pytest loads it in each run, so it loads the emulator only when a test asks for it."""
+"""The pytest plugin.
+
+pytest loads it on every run, so the emulator is imported only when a test requests the fixture.
+"""
 
 from __future__ import annotations
 
@@ -13,18 +16,18 @@ if TYPE_CHECKING:
     from shardlift.emulator.testing import Emulator
 
 _MARKER = "css_emulator"
-_OWN = {"SHARDLIFT_HOME", "SHARDLIFT_HOST", "SHARDLIFT_PORT"}  # the emulator chooses these itself
+_OWN = {"SHARDLIFT_HOME", "SHARDLIFT_HOST", "SHARDLIFT_PORT"}  # the emulator sets these itself
 
 
 class _Shared(NamedTuple):
-    """A server, the variables that it has read at its start, and what ends it."""
+    """A running emulator, the environment variables it started with, and the exit stack that stops it."""
 
     css: Emulator
     variables: dict[str, str]
     stack: ExitStack
 
 
-_running: dict[pytest.Config, dict[str, _Shared]] = {}  # by run of pytest, and by options
+_running: dict[pytest.Config, dict[str, _Shared]] = {}  # keyed by pytest run, then by options
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -36,10 +39,10 @@ def pytest_unconfigure(config: pytest.Config) -> None:
 
 
 def _css_emulator(request: pytest.FixtureRequest) -> Iterator[Emulator]:
-    """An emulator of the CSS API with a new cluster. Tests with the same options and settings share its server."""
+    """A CSS API emulator with a fresh cluster. Tests with the same options and settings share one server."""
     from shardlift.emulator.testing import emulator, renew  # noqa: PLC0415 - slow to import
 
-    markers = reversed(list(request.node.iter_markers(_MARKER)))  # that of the test wins over that of its module
+    markers = reversed(list(request.node.iter_markers(_MARKER)))  # a test's marker overrides its module's
     options = {name: value for marker in markers for name, value in marker.kwargs.items()}
     running, key = _running.setdefault(request.config, {}), repr(sorted(options.items()))
     variables = {name: value for name, value in os.environ.items() if name.upper().startswith("SHARDLIFT_")}
@@ -56,7 +59,7 @@ def _css_emulator(request: pytest.FixtureRequest) -> Iterator[Emulator]:
 
 try:
     from pytest import fixture  # noqa: PT013 - only if pytest is installed
-except ImportError:  # `shardlift.testing` works without pytest, and names the fixture
+except ImportError:  # `shardlift.testing` exports the fixture, but must work without pytest
     css_emulator = None
 else:
     css_emulator = fixture(_css_emulator, name="css_emulator")

@@ -1,4 +1,4 @@
-"""Starts a server with a simulated cluster. `shardlift emulate` and the pytest fixture use it."""
+"""The emulator server and its simulated cluster, used by `shardlift emulate` and the pytest fixture."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ from shardlift.service.service import Service
 
 IMAGE = "opensearch:2.19.4"
 NAME = "emulated"
-# How often the runner looks for new tasks. Upgrades take only seconds here.
+# How often the runner polls for new tasks. Emulated upgrades take only seconds.
 _REST_S = 0.05
 _LEASE_S = 60.0
 _NODES = 3
@@ -45,10 +45,12 @@ _SNAPSHOT = "at-the-start"
 
 @dataclass(frozen=True, slots=True)
 class Shape:
-    """The cluster that the emulator creates, and how it answers.
+    """Options for the emulator's cluster and API behavior.
 
-    `strict`: it refuses all that CSS refuses. `snapshot`: the cluster has one of all indices. `images`: further ones,
-    each `NAME` or `NAME=ID`. `password`: of `user`; by default, the secret key.
+    `strict`: reject every request that CSS rejects.
+    `snapshot`: start with a snapshot of all indices.
+    `images`: additional images, each as `NAME` or `NAME=ID`.
+    `password`: the password for `user`; defaults to the secret key.
     """
 
     image: str = IMAGE
@@ -65,7 +67,10 @@ class Shape:
 
 @dataclass(frozen=True, slots=True)
 class Ready:
-    """Everything that a client needs. `sk` and `token` are secrets of a project with simulated clusters only."""
+    """The URL, credentials and IDs that a client needs to use the emulator.
+
+    `sk` and `token` are secrets of a project that has only simulated clusters.
+    """
 
     url: str
     project_id: str
@@ -95,22 +100,22 @@ class Ready:
         }
 
     def exports(self) -> str:
-        """Return the `export` lines for a shell."""
+        """Format the environment variables as shell `export` statements."""
         return "".join(f"export {name}={shlex.quote(value)}\n" for name, value in self.environment().items())
 
 
 def with_zones(settings: Settings, shape: Shape) -> Settings:
-    """Return settings with the zones of the shape, so that nodes can also move back to a zone."""
+    """Return a copy of the settings that includes the cluster's zones, so that nodes can move back to them."""
     return settings.model_copy(update={"zones": ",".join(sorted(settings.zone_names | {*shape.zones}))})
 
 
 def strict_nodes(zones: Sequence[str]) -> int:
-    """Return the fewest data nodes with which CSS upgrades a cluster: three, and two in each zone."""
+    """Return the minimum number of data nodes that CSS requires for an upgrade: two per zone, at least three."""
     return max(2 * len(zones), _NODES)
 
 
 class Emulation:
-    """One emulator: its app, its work in the background, and what it remembers for tests."""
+    """A running emulator, with its application, background worker and state for tests."""
 
     def __init__(self, shape: Shape, work: Work) -> None:
         self._shape = shape
@@ -141,7 +146,7 @@ class Emulation:
             await self._end_work()
 
     async def make_ready(self, credentials: Credentials, home: Path | None = None) -> Ready:
-        """Create the cluster, or use that of an earlier run on this home. Raises UsageError."""
+        """Create the cluster, or reuse the one from an earlier run in this state directory. Raises UsageError."""
         service, shape, project_id = self._service, self._shape, credentials.project_id
         image = await self._add_images()
         cluster = await _known(service, project_id) or await service.create_cluster(
@@ -152,7 +157,7 @@ class Emulation:
         await self.offer_patch(cluster)
         if shape.snapshot:
             await _take_snapshot(service, cluster)
-        async with self._resting():  # a task of an earlier run may be at work
+        async with self._resting():  # a task from an earlier run may be active
             self._start = await Start.of(service)
         self.account = identity.Account(shape.user, shape.password or credentials.sk, project_id, credentials.token)
         return Ready(
@@ -169,17 +174,20 @@ class Emulation:
         )
 
     async def offer_patch(self, cluster: Cluster) -> None:
-        """Add a newer image of a simulated cluster's version to the catalogue, unless there is one."""
+        """Add a newer image of a simulated cluster's version to the catalog, unless one exists."""
         service, backend = self._service, self._service.backend
         if kind_of(cluster.driver).real or any(node.image_id != cluster.image_id for node in cluster.nodes):
-            return  # with two images, it has an upgrade to finish first
+            return  # a cluster with mixed images must finish its upgrade first
         async with self._turn:
             if not await service.targets(cluster.id, "same"):
                 patch = patch_of(backend.image(cluster.image_id), backend.images(), service.clock.now())
                 await asyncio.to_thread(Catalogue(service.settings.images_path).put, patch)
 
     async def reset(self) -> None:
-        """Return to the start, also in the middle of a task. Raises RefusedError if the home has anything real."""
+        """Restore the emulator's initial state, even while a task is running.
+
+        Raises RefusedError if there is a real cluster or a shared database.
+        """
         async with self._turn:
             await require_simulated(self._service)
             async with self._resting():
@@ -195,7 +203,10 @@ class Emulation:
             await self._begin_work()
 
     async def _add_images(self) -> str:
-        """Add the own images, and return that of the cluster. `engine:version` does not mean one of them."""
+        """Add the custom images to the catalog, and return the image ID for the cluster.
+
+        An `engine:version` reference does not resolve to a custom image.
+        """
         backend, asked = self._service.backend, self._shape.image
         own = own_images(self._shape.images, backend.images())
         first = next((one for one in own if asked in {one.id, one.display_name}), None) or backend.image(asked)
@@ -204,7 +215,7 @@ class Emulation:
         return first.id
 
     async def _begin_work(self) -> None:
-        """Let the work run in a task of its own, so that it is no part of the request for a reset."""
+        """Start the background worker in its own asyncio task, detached from the context of a reset request."""
         begun = asyncio.get_running_loop().create_future()
 
         async def work() -> None:
@@ -217,14 +228,14 @@ class Emulation:
             ended.result()
 
     async def _end_work(self) -> None:
-        while self._working.cancel():  # again, because work goes on if an error replaces its cancellation
+        while self._working.cancel():  # repeat: the worker keeps running if an error masks the cancellation
             await asyncio.wait({self._working}, timeout=1)
         if not self._working.cancelled():
             self._working.result()
 
 
 async def _take_snapshot(service: Service, cluster: Cluster) -> None:
-    """Take a snapshot of all indices, unless there is one."""
+    """Take a snapshot of all indices, unless the cluster already has a snapshot."""
     clock = service.backend.clock(cluster, service.clock)
     if not await service.snapshots.list(cluster):
         await service.snapshots.create(cluster, _SNAPSHOT)
@@ -246,18 +257,18 @@ async def _known(service: Service, project_id: str) -> Cluster | None:
 
 
 async def credentials_of(service: Service) -> Credentials:
-    """Return the credentials of the home."""
+    """Read the credentials file in the state directory."""
     return await asyncio.to_thread(read_credentials, service.settings.credentials_path)
 
 
 @asynccontextmanager
 async def emulating(settings: Settings, shape: Shape) -> AsyncIterator[tuple[Service, Ready]]:
-    """Run API and runner in this event loop, with a ready cluster in memory.
+    """Run the API and the task runner in the current event loop, with an in-memory cluster.
 
-    `settings.home` contains the database, and should be in memory too.
+    `settings.home` contains the database, so it should be in memory too.
     """
     backend = open_backend(settings, in_memory=True)
-    # No other process can take over a cluster in memory, so renew its lease rarely.
+    # No other process can take over an in-memory cluster, so its lease rarely needs renewing.
     leases = {"cluster_lease_s": _LEASE_S, "cluster_lease_renew_s": _LEASE_S / 4}
     settings = with_zones(settings, shape).model_copy(update=leases)
     async with open_service(settings, backend=backend, role="serve", alone=True) as service:

@@ -1,4 +1,4 @@
-"""Saves an emulator's state at its start, and restores it for a reset."""
+"""The emulator's initial state, saved at startup and restored on reset."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from shardlift.store.copying import Rows, put_back, rows_now
 
 @dataclass(frozen=True, slots=True)
 class Start:
-    """Database, simulated clusters by their ids, and added images. The audit log is no part of it."""
+    """A copy of the database (without the audit log), the simulated clusters by ID, and the added images."""
 
     rows: Rows
     worlds: dict[str, str]
@@ -30,7 +30,7 @@ class Start:
         return cls(await rows_now(service.store.database), worlds, images)
 
     async def restore(self, service: Service) -> None:
-        """Return to the start. No task may be at work meanwhile."""
+        """Restore the saved state. The caller must ensure that no task runs in the meantime."""
         simulated = simulated_clusters(service.backend)
         assert simulated is not None, "an emulator has them"
         for cluster in (await service.clusters()).items:
@@ -42,7 +42,7 @@ class Start:
 
 
 async def require_simulated(service: Service) -> None:
-    """Raise RefusedError if a reset would forget something real."""
+    """Raise RefusedError if a reset would affect a real cluster or a shared database."""
     real = [one.name for one in (await service.clusters()).items if kind_of(one.driver).real]
     if real or service.settings.database_url:
         has = f"the real cluster {real[0]}" if real else "a shared database"

@@ -1,7 +1,7 @@
-"""For tests of automation that uses the CSS API: a server with a simulated cluster and faults.
+"""A server with a simulated cluster and fault injection, for testing automation that uses the CSS API.
 
-With pytest, a test asks for the fixture `css_emulator`. Without: `with emulator() as css: ...`.
-docs/emulator.md has examples of both.
+With pytest, request the `css_emulator` fixture. Otherwise, use `with emulator() as css: ...`. See docs/emulator.md for
+examples of both.
 """
 
 from __future__ import annotations
@@ -38,16 +38,16 @@ _STOP_S = 30.0
 _CALL_S = 75.0
 _WITHOUT_PROXY = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 _CLUSTERS_MAX = 1000
-# Tests poll without pause, and try many wrong keys. A test that wants a 429 adds a fault.
+# Tests poll in tight loops and try many invalid keys. A test that needs a 429 injects a fault.
 _UNLIMITED = {"key_rate_per_s": 0, "refused_rate_per_s": 0, "project_streams_max": 10_000}
 
 
 class _Default(int):
-    """A number that the caller has not given."""
+    """An integer default value that can be distinguished from an explicit argument."""
 
 
 _NODES = _Default(3)
-_threads: dict[str, _Thread] = {}  # of the emulators that run, by URL
+_threads: dict[str, _Thread] = {}  # running emulators by URL
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
@@ -65,26 +65,26 @@ class Emulator:
     password: str = ""
 
     def requests(self, call: str | None = None) -> list[dict[str, Any]]:
-        """Return the requests to the CSS API, oldest first, or only those of one call, such as `upgrade_core`.
+        """Return the recorded CSS API requests, oldest first, optionally for one operation such as `upgrade_core`.
 
-        Each has `call`, `method`, `path`, `query`, `headers`, `body`, `at`, and the `status` of its answer.
+        Each has `call`, `method`, `path`, `query`, `headers`, `body`, `at`, and the response `status`.
         """
         query = f"?{urllib.parse.urlencode({'call': call})}" if call else ""
         found: list[dict[str, Any]] = self.call("GET", f"/api/v1/emulator/requests{query}")["requests"]
         return found
 
     def clear_requests(self) -> None:
-        """Forget all requests so far."""
+        """Clear the recorded requests."""
         self.call("DELETE", "/api/v1/emulator/requests")
 
     def reset(self) -> None:
-        """Return to the start: no tasks, no faults, no requests. All fields of this object stay valid."""
+        """Restore the initial state, with no tasks, faults or recorded requests. This object's fields stay valid."""
         self.call("POST", "/api/v1/emulator/reset")
 
     def add_fault(self, kind: str, *, cluster_id: str | None = None, **fields: object) -> str:
-        """Add a fault, and return its id. docs/emulator.md lists the kinds and their fields.
+        """Inject a fault and return its ID. See docs/emulator.md for the fault kinds and their fields.
 
-        Raises UsageError if the fault is impossible.
+        Raises UsageError if the fault is invalid.
         """
         body = {"cluster": cluster_id or self.cluster_id, "kind": kind, **fields}
         return str(self.call("POST", "/api/v1/faults", body)["fault_id"])
@@ -95,24 +95,27 @@ class Emulator:
         return found
 
     def clear_faults(self, cluster_id: str | None = None) -> None:
-        """End all faults of the cluster, and repair what they broke."""
+        """Clear all of the cluster's faults and undo their effects."""
         self.call("DELETE", f"/api/v1/faults?{self._query(cluster_id)}")
 
     def wait_task(self, task_id: str, timeout_s: float = 60) -> dict[str, Any]:
-        """Wait until the task has ended, and return it as the native API shows it. Raises ShardliftError."""
+        """Wait for a task to finish and return its native API document. Raises ShardliftError on timeout."""
         path = f"/api/v1/tasks/{urllib.parse.quote(task_id)}"
         end_s = time.monotonic() + timeout_s
         task, left_s = self.call("GET", path), None
         while task["status"] == "RUNNING":
-            if left_s == 0:  # the last request began after the deadline
+            if left_s == 0:  # the last request started after the deadline
                 raise ShardliftError(f"task {task_id} is still running after {timeout_s:.0f} s: {task['blocked_by']}")
             left_s = max(int(end_s - time.monotonic()), 0)
             task = self.call("GET", f"{path}?after_revision={task['revision']}&wait_s={min(left_s, 30)}")
         return task
 
     def call(self, method: str, path: str, body: Mapping[str, object] | None = None) -> dict[str, Any]:
-        """Call either API with the token. Returns the JSON answer. Raises UsageError after an error."""
-        request = urllib.request.Request(  # noqa: S310  (the emulator on this machine)
+        """Send a token-authenticated request to the CSS or native API, and return the JSON response.
+
+        Raises UsageError on an error response.
+        """
+        request = urllib.request.Request(  # noqa: S310  (the local emulator)
             self.url + path,
             data=None if body is None else json.dumps(body).encode(),
             method=method,
@@ -154,9 +157,9 @@ def emulator(
 ) -> Iterator[Emulator]:
     """Run a server with a green simulated cluster in a thread, on a free port of 127.0.0.1.
 
-    docs/emulator.md describes the options. By default, there are three nodes, and with `strict` two in each zone.
-    `settings`: fields of the class `Settings`, also by earlier names. Raises ShardliftError if the server does
-    not start or stop.
+    See docs/emulator.md for the options. The default is three nodes, or two per zone with `strict`. `settings` accepts
+    the fields of `Settings`, including their deprecated names. Raises ShardliftError if the server fails to start or
+    stop.
     """
     settings = {_present(name): value for name, value in settings.items()}
     shape = Shape(
@@ -185,13 +188,13 @@ def emulator(
 
 
 def renew(css: Emulator) -> None:
-    """Reset the emulator for the next test, and empty its audit log, which no request can do."""
+    """Reset the emulator for the next test and clear its audit log, which is not possible through the API."""
     css.reset()
     _threads[css.url].empty_audit_log()
 
 
 def _present(name: str) -> str:
-    """Return the present name of a setting. Warn if it has changed, or if nothing has this name."""
+    """Return the current name of a setting, warning if the given name is deprecated or unknown."""
     new = OLD_NAMES.get(f"SHARDLIFT_{name.upper()}", name)
     if new != name:
         warnings.warn(
@@ -205,7 +208,7 @@ def _present(name: str) -> str:
 
 
 def _quiet() -> None:
-    """Log only warnings, to the present standard error, unless the tests have configured structlog."""
+    """Log only warnings and above to the current stderr, unless structlog is already configured."""
     if not structlog.is_configured():
         structlog.configure(
             # Default tracebacks are slow, and show local variables, which may contain secrets.
@@ -219,7 +222,7 @@ def _quiet() -> None:
 
 
 class _Thread:
-    """The thread of the server. Its start and stop have time limits, so that no test run hangs."""
+    """The thread that runs the server. Startup and shutdown have timeouts, so that tests cannot hang."""
 
     def __init__(self, settings: Settings, shape: Shape) -> None:
         self._settings = settings
@@ -256,7 +259,7 @@ class _Thread:
     def _run(self) -> None:
         try:
             asyncio.run(self._serve())
-        except BaseException as error:  # noqa: BLE001  (`begin` raises it)
+        except BaseException as error:  # noqa: BLE001  (re-raised by `begin`)
             self._error = error
         finally:
             self._started.set()

@@ -1,1 +1,1 @@
-"""The server: the CSS contract, our own API, who may call them, and the one place that connects all parts."""
+"""The server: the CSS API, the native API, authentication, and the wiring of all components."""

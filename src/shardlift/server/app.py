@@ -1,4 +1,4 @@
-"""Puts the API together: the routes of CSS and our own, the documentation and the page."""
+"""The application factory, which combines the CSS API, the native API, the documentation and the web UI."""
 
 from __future__ import annotations
 
@@ -39,19 +39,19 @@ if TYPE_CHECKING:
     from shardlift.service.service import Service
 
 CSS_ROUTERS = (css_clusters.router, css_upgrades.router, css_moves.router, css_snapshots.router)
-# More than anybody has, and far fewer than the server's connections.
+# More open pages than any user needs, but far below the server's connection limit.
 _PAGES_MAX = 500
 _REMEMBERED = 200
 _POLL = re.compile(r"/v1\.0/(?P<project_id>[^/]+)/clusters/(?P<cluster_id>[^/]+)/upgrade/detail")
 
 
 def create_app(service: Service, *, clock: Clock | None = None) -> FastAPI:
-    """Return the API for an open service. `clock` checks the dates of signatures; the default is the machine's clock.
+    """Create the application for a service. The caller is responsible for opening and closing the service.
 
-    The caller opens and closes the service.
+    `clock` is used to check signature dates, and defaults to the system clock.
     """
     app = bare_app(service, clock)
-    app.version = __version__  # not in `bare_app`: a checkout asks git, and commands do not need it
+    app.version = __version__  # not in `bare_app`: this runs git in a checkout, and commands do not need it
     app.router.routes.extend(_routes())
     install_docs(app)
     app.state.pages = Waiting(_PAGES_MAX, "pages for this user")
@@ -60,14 +60,17 @@ def create_app(service: Service, *, clock: Clock | None = None) -> FastAPI:
     app.state.patience_s = PATIENCE_S
     app.state.detail_pages = DetailPages(service)
     app.state.renderings = Renderings(service.sessions)
-    app.state.jobs, app.state.drafts = Cache(_REMEMBERED), Cache(_REMEMBERED)  # of `web.routes.jobs` and `adding`
-    app.user_middleware.append(Middleware(Polls))  # the innermost
+    app.state.jobs, app.state.drafts = Cache(_REMEMBERED), Cache(_REMEMBERED)  # for `web.routes.jobs` and `adding`
+    app.user_middleware.append(Middleware(Polls))  # innermost middleware
     return app
 
 
 @cache
 def _routes() -> tuple[BaseRoute, ...]:
-    """Return the routes of all APIs. They prepare themselves at their first request, once for all apps of a process."""
+    """Build the routes of all APIs once per process.
+
+    A route initializes itself on its first request, so sharing the routes saves that work in later applications.
+    """
     router = APIRouter(generate_unique_id_function=operation_id)
     for part in CSS_ROUTERS:
         router.include_router(part, responses=CSS_ERRORS)
@@ -79,10 +82,10 @@ def _routes() -> tuple[BaseRoute, ...]:
 
 
 class Polls:
-    """Answers polls of upgrade details with the functions of their route, but without FastAPI.
+    """Middleware that serves upgrade detail polls by calling the route function directly, bypassing FastAPI.
 
-    Clients send this request all the time, and FastAPI needs most of the time for it to find the arguments. A request
-    with a query goes to the route.
+    Clients send this request constantly, and most of its time would go to FastAPI's argument resolution. Requests with
+    a query string use the normal route.
     """
 
     def __init__(self, app: ASGIApp) -> None:
@@ -94,7 +97,7 @@ class Polls:
         if place is None:
             await self._app(scope, receive, send)
             return
-        scope["path_params"] = place.groupdict()  # the audit log reads them, too
+        scope["path_params"] = place.groupdict()  # also read by the audit log
         scope["endpoint"] = css_upgrades.upgrade_detail
         request = Request(scope, receive)
         signature, token = (request.headers.get(name) or None for name in ("Authorization", "X-Auth-Token"))

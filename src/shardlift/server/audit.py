@@ -1,7 +1,7 @@
-"""Records each change that a client requests over HTTP, accepted or refused.
+"""Audit logging of changes requested over HTTP, whether accepted or rejected.
 
-Reads and answers of 429 have no record: a flood must not fill the audit log. If a record cannot be written, the change
-has happened all the same, and the server's log says so.
+Reads and 429 responses are not recorded, so that a request flood cannot fill the audit log. If a record cannot be
+written, the change still takes effect and the server logs an error.
 """
 
 from __future__ import annotations
@@ -19,11 +19,11 @@ from shardlift.server.auth.limits import THROTTLED
 if TYPE_CHECKING:
     from shardlift.service.service import Service
 
-CODE = "shardlift.code"  # in a request's scope: the error code of its answer
+CODE = "shardlift.code"  # ASGI scope key for the response's error code
 
 _READS = {"GET", "HEAD", "OPTIONS"}
-_CHANGES_NOTHING = ("/checks", "/plan")  # the ends of their paths
-# The command line's names for routes that have another name.
+_CHANGES_NOTHING = ("/checks", "/plan")  # path suffixes of routes that change nothing
+# The CLI's action names for routes that are named differently.
 _NAMES = {
     "upgrade_core": "upgrade",
     "retry_upgrade_task": "retry",
@@ -40,7 +40,7 @@ _log = structlog.get_logger(__name__)
 
 
 async def write_record(scope: Scope, act: Act, status: int) -> None:
-    """Write the record of a request that gets this status, if it needs one."""
+    """Write the audit record for a request with the given response status, if one is required."""
     if act.action != SIGN_IN:
         path = getattr(scope.get("route"), "path", "")
         reads = scope["method"] in _READS or path.endswith(_CHANGES_NOTHING)

@@ -1,4 +1,4 @@
-"""The usual backend: real clusters on this machine, and simulated ones beside them."""
+"""The default backend, which supports both real and simulated clusters."""
 
 from __future__ import annotations
 
@@ -21,7 +21,10 @@ from shardlift.system.clock import Clock
 
 
 class Backends(Backend):
-    """Each cluster goes to the backend that its driver names; images are those of the home's catalogue for both."""
+    """A backend that delegates to the real or simulated backend, depending on the cluster's driver.
+
+    Both use the image catalog in the state directory.
+    """
 
     def __init__(self, settings: Settings, simulated: SimulatedClusters) -> None:
         self.simulated = simulated
@@ -52,7 +55,7 @@ class Backends(Backend):
         self._of_cluster(cluster).on_step_event(cluster, what, node, order)
 
     def _of_cluster(self, cluster: Cluster) -> Backend:
-        """Raises DriverError for a cluster whose nodes run on another machine."""
+        """Return the backend for a cluster. Raises DriverError if it is local to a different machine."""
         if cluster.site and kind_of(cluster.driver).local and cluster.site != home_id(self._given.home):
             raise DriverError(
                 f"the nodes of cluster {cluster.name} run on a different machine",
@@ -77,10 +80,13 @@ class Backends(Backend):
 
 
 def open_backend(settings: Settings, *, in_memory: bool = False) -> Backends:
-    """Of this home. `in_memory`: simulated clusters end with the process, and no other process sees them."""
+    """Create the backend for the configured state directory.
+
+    With `in_memory`, simulated clusters are private to this process and are lost when it exits.
+    """
     return Backends(settings, SimulatedClusters(None if in_memory else settings.sim_path))
 
 
 def open_home_service(settings: Settings, *, role: str = "cli") -> AbstractAsyncContextManager[Service]:
-    """Open the service on this home, with its real clusters and its simulated ones."""
+    """Open the service on the configured state directory, with both real and simulated clusters."""
     return open_service(settings, backend=open_backend(settings), role=role)

@@ -1,4 +1,4 @@
-"""A FastAPI app without routes, but with its state, the audit log, and one format for all errors."""
+"""The base FastAPI application: shared state, audit logging and error handlers, but no routes."""
 
 from __future__ import annotations
 
@@ -53,7 +53,10 @@ _log = structlog.get_logger(__name__)
 
 
 def bare_app(service: Service, clock: Clock | None = None) -> FastAPI:
-    """Return the app. A server adds all routes (`app.create_app`), and a command only those that it calls."""
+    """Create the application without any routes.
+
+    The server adds all routes (`app.create_app`), while a CLI command adds only those that it calls.
+    """
     app = FastAPI(
         title="Shardlift",
         description=_DESCRIPTION,
@@ -63,17 +66,17 @@ def bare_app(service: Service, clock: Clock | None = None) -> FastAPI:
         openapi_url=None,
         generate_unique_id_function=operation_id,
         redirect_slashes=False,  # a redirect would lose the signature
-        # FastAPI looks this up in the environment for each request, which takes long. We have logs and /events.
+        # By default, FastAPI does a slow environment lookup for this on each request. We have logs and /events.
         telemetry={"tracing": False, "metrics": False, "logs": False},
     )
     app.state.service = service
     app.state.clock = clock or SystemClock()
-    app.state.owner_token = secrets.token_urlsafe(32)  # for who can read the home, or runs the app in their own process
-    app.state.emulation = None  # only the emulator has one
+    app.state.owner_token = secrets.token_urlsafe(32)  # for readers of the state directory and in-process callers
+    app.state.emulation = None  # set only by the emulator
     app.state.strict = False  # see `css.strict`
     app.state.logs_errors = True  # False in a command, which reports errors itself
     app.state.waiting = Waiting(service.settings.project_streams_max, "event streams and long polls of this project")
-    app.state.is_page = lambda _request: False  # and `error_page`, if the app has pages
+    app.state.is_page = lambda _request: False  # the web UI overrides this and sets `error_page`
     app.state.limits = make_limits(service.settings, app.state.clock.elapsed_s)
     app.add_exception_handler(ApiError, api_error)
     app.add_exception_handler(ShardliftError, shardlift_error)
@@ -121,7 +124,7 @@ async def _invalid(request: Request, error: Exception) -> Response:
 
 
 async def _http_error(request: Request, error: Exception) -> Response:
-    """Answer what FastAPI itself refuses: an unknown path, or a wrong method."""
+    """Handle errors raised by FastAPI itself, such as an unknown path or an unsupported method."""
     assert isinstance(error, HTTPException)
     known = {404: NOT_FOUND, 405: WRONG_METHOD}
     row = known.get(error.status_code, Row(error.status_code, BAD_PARAMETER.code, BAD_PARAMETER.text))

@@ -1,4 +1,4 @@
-"""Request bodies: turns JSON text into checked data, and explains what is wrong with it."""
+"""Parsing and validation of JSON request bodies."""
 
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ _FIELDS_DEPTH = 3  # policy, gates, heap_percent
 
 
 def json_body(body: bytes) -> dict[str, Any] | None:
-    """Return the object in the body, or None for an empty body and for `null`. It drops keys whose value is null.
+    """Parse the body as a JSON object, dropping null values. Return None if it is empty or `null`.
 
-    Raises ApiError (400 CSS.0001) when it is not JSON, or not an object. Raises UsageError, which names the field, for
-    a value that Python reads but JSON cannot hold.
+    Raises ApiError (400 CSS.0001) if the body is not a JSON object. Raises UsageError, with the field name, for a value
+    that Python's parser accepts but JSON cannot represent.
     """
     if not body.strip():
         return None
@@ -45,7 +45,7 @@ def json_body(body: bytes) -> dict[str, Any] | None:
 
 
 def _is_json(value: object) -> bool:
-    """Return whether JSON can hold the value. It cannot hold NaN, infinite numbers and lone surrogates."""
+    """Return whether the value is valid JSON, which excludes NaN, infinities and lone surrogates."""
     try:
         json.dumps(value, ensure_ascii=False, allow_nan=False).encode()
     except ValueError:
@@ -54,10 +54,9 @@ def _is_json(value: object) -> bool:
 
 
 def _culprit(field: str, value: object) -> tuple[str, object]:
-    """Return the field that makes `_is_json` false, and its value.
+    """Return the name and value of the field that cannot be represented in JSON.
 
-    It looks at the fields of the innermost object only as deep as our bodies go, so a deep body costs no more than a
-    flat one.
+    The search goes only as deep as the request schemas do, so a deeply nested body costs no more than a flat one.
     """
     for _ in range(_FIELDS_DEPTH):
         fields = value.items() if isinstance(value, dict) else ()
@@ -69,7 +68,7 @@ def _culprit(field: str, value: object) -> tuple[str, object]:
 
 
 def css_parsed(model: type[Model], body: bytes, *, required: bool = True) -> Model:
-    """Return the body as the CSS API checks it. Raises ApiError (400)."""
+    """Parse and validate a CSS API request body. Raises ApiError (400)."""
     value = json_body(body)
     if value is None and required:
         raise ApiError(NULL_BODY)
@@ -80,26 +79,26 @@ def css_parsed(model: type[Model], body: bytes, *, required: bool = True) -> Mod
 
 
 def css_problem(errors: Iterable[Mapping[str, Any]]) -> ApiError:
-    """Return what the CSS API answers to these errors: CSS.5130 for a wrong agency, else CSS.0001."""
+    """Convert validation errors to a CSS API error: CSS.5130 for an invalid agency, otherwise CSS.0001."""
     agency_first = sorted(errors, key=lambda one: one["loc"][-1:] != ("agency",) or one["type"] == "missing")
     field, problem = first_problem(agency_first)
     return ApiError(BAD_AGENCY if field == "agency" else BAD_PARAMETER, problem)
 
 
 def native_parsed(model: type[Model], body: bytes) -> Model:
-    """Return the body as the native API checks it. Raises UsageError that names the field."""
+    """Parse and validate a native API request body. Raises UsageError with the invalid field."""
     try:
         return model.model_validate(json_body(body) or {})
     except ValidationError as error:
         field, problem = first_problem(error.errors())
         cause = error.errors()[0].get("ctx", {}).get("error")
-        if isinstance(cause, WrongValueError):  # it shows the value itself, if that is no secret
+        if isinstance(cause, WrongValueError):  # its message already includes the value, unless that is secret
             raise UsageError(f"{field}: {cause.problem}", field=field, remedy=cause.remedy) from None
         raise UsageError(problem, field=field) from None
 
 
 def first_problem(errors: Sequence[Mapping[str, Any]]) -> tuple[str, str]:
-    """Return the first wrong field, and a sentence about it."""
+    """Return the field name and a message for the first validation error."""
     problem = errors[0]
     field = str(problem["loc"][-1]) if problem["loc"] else "body"
     if problem["type"] == "missing":

@@ -1,11 +1,11 @@
-"""Accept connections, and limit how many are open and how long each may keep the server waiting.
+"""Connection handling, with limits on the number of open connections and on slow clients.
 
-A connection waits for its client until a request has arrived in full, and while the client does not read its answer.
-If no further connection fits, the one that has waited longest makes room for the new one. So the server answers each
-client that sends its request, however many others connect and send nothing.
+A connection is waiting for its client until a request has fully arrived, and while the client is not reading the
+response. At the connection limit, the longest-waiting connection is evicted to admit a new one. The server therefore
+responds to every client that sends a request, no matter how many others connect and send nothing.
 
-uvicorn's own limits do not help here. uvicorn counts a connection only after the TLS handshake, and gives a client any
-time for a request. If the connections use up all file descriptors, the database and the runner stop too.
+uvicorn's own limits are insufficient: it counts a connection only after the TLS handshake, and has no timeout for
+receiving a request. If connections exhausted the file descriptors, the database and the runner would stop too.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ from shardlift.server.http_server import LimitedHttp
 from shardlift.server.names import site_of
 from shardlift.system.tls import TlsFiles, server_context
 
-_DESCRIPTORS_MAX = 65_536  # some programs that we start close every descriptor up to the limit, one by one
+_DESCRIPTORS_MAX = 65_536  # some subprocesses close every descriptor up to the limit, one by one
 _RESERVED_MIN = 56  # descriptors for files, the database and one cluster's client
 _CONNECTIONS_MIN = 8
 _BACKLOG = 2048
@@ -56,14 +56,14 @@ def listen(settings: Settings) -> socket.socket:
             value=settings.port,
             remedy="specify an address of this machine and a free port, or port 0 for any free port",
         ) from None
-    # Connections inherit this. uvloop sets it by itself, but with asyncio's loop each body would wait 40 ms for the
-    # client to acknowledge the head.
+    # Accepted connections inherit this option. uvloop sets it automatically, but with the asyncio loop each body would
+    # wait 40 ms for the client to acknowledge the headers.
     listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     return listener
 
 
 def raise_descriptor_limit() -> None:
-    """Let this process open as many files as the system allows, up to 65,536."""
+    """Raise the process's open file limit as far as the system allows, up to 65,536."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = _DESCRIPTORS_MAX if hard == resource.RLIM_INFINITY else min(hard, _DESCRIPTORS_MAX)
     if soft != resource.RLIM_INFINITY and soft < wanted:
@@ -71,7 +71,10 @@ def raise_descriptor_limit() -> None:
 
 
 def connections_max(settings: Settings) -> int:
-    """Return how many connections fit. At least half of the descriptors stay free for the database and the runner."""
+    """Return the maximum number of connections.
+
+    At least half of the file descriptors are reserved for the database and the runner.
+    """
     soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft == resource.RLIM_INFINITY:
         return settings.connections_max
@@ -79,7 +82,10 @@ def connections_max(settings: Settings) -> int:
 
 
 class Server(uvicorn.Server):
-    """uvicorn, with our limits on connections. It leaves signals alone; `listening` is set once it accepts clients."""
+    """A uvicorn server with connection limits and no signal handlers.
+
+    The `listening` event is set once the server accepts connections.
+    """
 
     def __init__(
         self, app: Any, listener: socket.socket, settings: Settings, *, files: TlsFiles | None = None, grace_s: int = 2
@@ -96,9 +102,9 @@ class Server(uvicorn.Server):
                 lifespan="off",
                 proxy_headers=bool(proxies),
                 forwarded_allow_ips=proxies,
-                # The gate closes idle connections. uvicorn would do it after 5 s, just when many clients poll again.
+                # `Gate` closes idle connections. uvicorn would do so after 5 s, just when many clients poll again.
                 timeout_keep_alive=_NEVER_S,
-                # Long polls may be open for a minute; a server that is asked to end does not wait for them.
+                # Long polls can stay open for a minute, and shutdown should not wait for them.
                 timeout_graceful_shutdown=grace_s,
                 ssl_context_factory=(lambda _config, _default: server_context(files)) if files else None,
             )
@@ -109,9 +115,9 @@ class Server(uvicorn.Server):
         self._gate: Gate | None = None
 
     def address(self) -> str:
-        """Return the URL at which programs on this machine reach the server, without any name to look up."""
+        """Return a URL that local clients can use to reach the server without a DNS lookup."""
         host, port = self._listener.getsockname()[:2]
-        host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(host, host)  # noqa: S104  (it compares, and does not listen)
+        host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(host, host)  # noqa: S104  (a lookup, not a bind)
         return build_url(host, port, tls=self.config.is_ssl)
 
     def is_local(self) -> bool:
@@ -145,7 +151,7 @@ class Server(uvicorn.Server):
 
 @dataclass(eq=False, slots=True)
 class _Connection:
-    """An accepted connection. If it waits for its client, it has done so since `since_s`."""
+    """An accepted connection. `since_s` is when it started waiting for its client, if it is waiting."""
 
     site: str
     client: socket.socket
@@ -156,7 +162,7 @@ class _Connection:
     unsent: int = 0
 
     def note_progress(self, now_s: float) -> None:
-        """Restart the time if the client has sent a request, or read a part of its answer, since the last call."""
+        """Reset the idle timer if the client has sent a request or read response data since the last call."""
         waits, unsent = self.protocol.waits_for_client(), self.protocol.unsent_bytes()
         if waits != self.waits or self.protocol.cycle is not self.request or 0 < unsent < self.unsent:
             self.since_s = now_s
@@ -167,22 +173,22 @@ class _Connection:
         if transport is not None:
             transport.abort()
             return
-        # It is not open yet, or in its TLS handshake. The loop finds the end of the stream, and closes it in order.
-        # If we cancelled the task, uvloop might not call connection_lost, and uvicorn would count it for ever.
+        # The connection is not open yet, or is in its TLS handshake. The loop will see EOF and close it cleanly. If we
+        # canceled the task, uvloop might not call connection_lost, and uvicorn would count it forever.
         with suppress(OSError):
             self.client.shutdown(socket.SHUT_RDWR)
 
 
 @dataclass(slots=True)
 class _Site:
-    """One client address: how many connections it has, and which of them may make room, the longest-waiting first."""
+    """The connection count for one client address, and its evictable connections, longest-waiting first."""
 
     count: int = 0
     waiting: deque[_Connection] = field(default_factory=deque)
 
 
 class Gate:
-    """Accepts the connections of one listening socket, within the limits that the module's docstring describes."""
+    """Acceptor for a listening socket that enforces the connection limits and client timeouts."""
 
     def __init__(
         self, listener: socket.socket, make: Callable[[], LimitedHttp], settings: Settings, ssl: SSLContext | None
@@ -194,9 +200,9 @@ class Gate:
         self._timeout_s = settings.request_timeout_s
         self._sweep_s = min(_SWEEP_S, self._timeout_s / 4)
         self._max = connections_max(settings)
-        # Few at once: a new connection must not make room for others before we have looked for its request.
+        # Accept in small batches, so that a new connection is not evicted before its request has been read.
         self._accepted_at_once = max(1, min(16, self._max // 16))
-        self._connections: dict[_Connection, None] = {}  # a set that keeps their order
+        self._connections: dict[_Connection, None] = {}  # used as an ordered set
         self._opening: set[asyncio.Task[Any]] = set()
         self._sites: dict[str, _Site] = {}
         self._closed = 0
@@ -207,13 +213,13 @@ class Gate:
         self._next_sweep = self._loop.call_soon(self._sweep)
 
     def close(self) -> None:
-        """Accept no more connections."""
+        """Stop accepting connections."""
         self._resume.cancel()
         self._next_sweep.cancel()
         self._loop.remove_reader(self._listener)
 
     def abort_all(self) -> None:
-        """End all connections at once."""
+        """Abort all connections immediately."""
         for connection in tuple(self._connections):
             connection.abort()
 
@@ -227,7 +233,7 @@ class Gate:
             except (BlockingIOError, InterruptedError, ConnectionAbortedError):
                 return
             except OSError as error:
-                # No descriptor is free, in spite of our reserve. Without a pause the loop would do nothing else.
+                # Out of file descriptors despite the reserve. Pause, or the event loop would spin.
                 self._warn(f"the system is refusing new connections: {error.strerror}")
                 self._make_room(self._sites.values())
                 self._loop.remove_reader(self._listener)
@@ -269,7 +275,10 @@ class Gate:
             self._forget(connection)
 
     def _make_room(self, sites: Iterable[_Site]) -> bool:
-        """Close the longest-waiting connection of the address with most of them. Return False if none waits."""
+        """Close the longest-waiting connection of the address that has the most waiting connections.
+
+        Returns False if no connection is waiting.
+        """
         now_s = self._loop.time()
         for site in sorted(sites, key=lambda one: len(one.waiting), reverse=True):
             while site.waiting:
@@ -279,7 +288,7 @@ class Gate:
                 if connection not in self._connections or not connection.waits:
                     continue
                 if connection.since_s != since_s:
-                    site.waiting.append(connection)  # it has just begun to wait again, so all others go first
+                    site.waiting.append(connection)  # it just made progress, so evict the others first
                     continue
                 self._closed += 1
                 self._forget(connection)
@@ -296,13 +305,13 @@ class Gate:
                 del self._sites[connection.site]
 
     def _sweep(self) -> None:
-        """Close the connections whose clients take too long, and find those that may make room."""
+        """Close connections whose clients have timed out, and rebuild the eviction queues."""
         now_s = self._loop.time()
         for site in self._sites.values():
             site.waiting.clear()
         for connection in tuple(self._connections):
             connection.note_progress(now_s)
-            # The API itself answers a client whose body is late, and needs a moment for it.
+            # Allow extra time for the API to send its own error response when a body is late.
             if connection.waits and now_s - connection.since_s > self._timeout_s + self._sweep_s:
                 connection.abort()
         for connection in sorted(self._connections, key=lambda one: one.since_s):
@@ -313,7 +322,7 @@ class Gate:
         self._next_sweep = self._loop.call_later(self._sweep_s, self._sweep)
 
     def _warn(self, reason: str) -> None:
-        """Log this, but not more than one such line a minute: a flood of connections must not become one of lines."""
+        """Log a warning at most once a minute, so that a connection flood does not flood the log."""
         now_s = self._loop.time()
         if now_s - self._logged_s > _LOG_S:
             _log.warning("too_many_connections", reason=reason, remedy="see `shardlift docs security#limits`")

@@ -1,6 +1,6 @@
-"""The interactive documentation at /docs. It works without the internet: this server has all files of the page.
+"""The interactive API documentation at /docs. All assets are served locally, so it works offline.
 
-The bundled Swagger UI reads OpenAPI 3.0 and FastAPI writes 3.1; `as_openapi_30` holds the few differences.
+The bundled Swagger UI reads OpenAPI 3.0, while FastAPI generates 3.1; `as_openapi_30` converts between them.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from shardlift.server.native.schemas.checks import NativeErrorBody
 _ASSETS = "/docs/assets"
 _TYPES = {"swagger-ui.css": "text/css", "swagger-ui-bundle.js": "text/javascript", "favicon-32x32.png": "image/png"}
 _PIECE_BYTES = 64 * 1024
-# All scripts are files, because the Content-Security-Policy of our pages forbids any other.
+# The Content-Security-Policy forbids inline scripts, so all scripts are files.
 _PAGE = f"""<!DOCTYPE html>
 <html lang="en">
 <head>
@@ -69,14 +69,17 @@ NATIVE_ERRORS: dict[int | str, dict[str, Any]] = {
 
 
 def body_of(model: type[BaseModel]) -> dict[str, Any]:
-    """Return the OpenAPI entry for a body that the route parses itself, because a signature covers its raw bytes."""
+    """Return the OpenAPI `requestBody` entry for a model.
+
+    Routes parse their own bodies, because the signature covers the raw bytes.
+    """
     schema = model.model_json_schema()
     schema = _inlined(schema, schema.pop("$defs", {}))
     return {"requestBody": {"required": "required" in schema, "content": {"application/json": {"schema": schema}}}}
 
 
 def _inlined(node: Any, definitions: dict[str, Any]) -> Any:
-    """Return the schema without references: in an OpenAPI document they could only name components."""
+    """Inline a schema's `$ref` definitions, because an OpenAPI document can only reference components."""
     if isinstance(node, list):
         return [_inlined(item, definitions) for item in node]
     if not isinstance(node, dict):
@@ -87,9 +90,9 @@ def _inlined(node: Any, definitions: dict[str, Any]) -> Any:
 
 
 def install_docs(app: FastAPI) -> None:
-    """Add /docs, its assets and /openapi.json.
+    """Add the routes for /docs, its assets and /openapi.json.
 
-    The assets stay in memory. If each answer opened a file, clients that read slowly could use up all descriptors.
+    The assets are kept in memory. If each response opened a file, slow clients could exhaust the file descriptors.
     """
     assets = {name: (Path(swagger_ui_path) / name).read_bytes() for name in _TYPES}
 
@@ -119,13 +122,13 @@ def install_docs(app: FastAPI) -> None:
 
 
 async def _pieces(content: bytes) -> AsyncIterator[bytes]:
-    """Give the content in pieces, so that the server buffers only one of them for a slow client."""
+    """Yield the content in chunks, so that the server buffers only one chunk for a slow client."""
     for start in range(0, len(content), _PIECE_BYTES):
         yield content[start : start + _PIECE_BYTES]
 
 
 def openapi_document(app: FastAPI) -> dict[str, Any]:
-    """Return the document of /openapi.json. The app makes it once."""
+    """Return the application's OpenAPI document, generating it on first use."""
     if app.openapi_schema is None:
         made = get_openapi(
             title=app.title,
@@ -141,7 +144,7 @@ def openapi_document(app: FastAPI) -> dict[str, Any]:
 
 
 def _drop_errors(document: dict[str, Any]) -> None:
-    """Drop errors that a call never answers: FastAPI's own 422, and refused changes if it only reads."""
+    """Remove error responses that never occur: FastAPI's 422, and 409 and 412 for GET operations."""
     for methods in document["paths"].values():
         for method, operation in methods.items():
             for status in ("422", "409", "412") if method == "get" else ("422",):
@@ -151,7 +154,7 @@ def _drop_errors(document: dict[str, Any]) -> None:
 
 
 def as_openapi_30(node: Any) -> Any:
-    """Return a JSON Schema of OpenAPI 3.1 as 3.0 has it: `nullable`, one `example`, `enum` for `const`, bounds."""
+    """Convert an OpenAPI 3.1 schema to 3.0: `nullable`, a single `example`, `enum` for `const`, and bounds."""
     if isinstance(node, list):
         return [as_openapi_30(item) for item in node]
     if not isinstance(node, dict):

@@ -1,7 +1,7 @@
-"""Errors as clients get them: the error table of the CSS contract, and how our own errors map onto it.
+"""API error responses: the CSS error codes, and the mapping from Shardlift's exceptions to them.
 
-Every error body has the four keys that clients of different ages read: `error_code`, `error_msg`, `errCode` and
-`externalMessage`. The native API adds ours (`error`, `message`, `field`, `value`, `remedy`, `findings`).
+Every error body has the four keys that different client versions read: `error_code`, `error_msg`, `errCode` and
+`externalMessage`. The native API adds `error`, `message`, `field`, `value`, `remedy` and `findings`.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ from shardlift.service.tasks.upgrade_types import UnreachedError
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """One row of the error table: HTTP status, code and text, as CSS has them."""
+    """The HTTP status, error code and message of a CSS API error."""
 
     status: int
     code: str
@@ -63,19 +63,19 @@ NO_VPC_ENDPOINT = Row(400, "CSS.5182", "The VPC endpoint service is not enabled.
 NO_NODE = Row(404, "CSS.0022", "The instance does not exist or has been deleted.")
 UNAUTHENTICATED = Row(401, "APIGW.0301", "Incorrect IAM authentication information.")
 BODY_TOO_LARGE = Row(413, "CSS.0001", "Incorrect parameters.")
-# The gateway of CSS answers this code with 404. Terraform would then forget a resource that exists.
+# The CSS gateway returns this code with a 404, but that would make Terraform forget an existing resource.
 NO_SUCH_CALL = Row(400, "APIGW.0101", "Shardlift does not support this call.")
 WRONG_METHOD = Row(405, "CSS.0001", "Incorrect parameters.")
 
-# Rules for which CSS has its own error codes. All other rules answer CHECK_FAILED. The first rule here that blocks
-# decides: if a node is down, the cluster also has too few nodes, but that is not what an operator must fix.
+# Rules that have their own CSS error code; all others map to CHECK_FAILED. The first blocking rule listed here wins: if
+# a node is down, the cluster also has too few nodes, but that is not what the operator must fix.
 _RULE_ROWS = {"nodes_present": CHECK_FAILED, "data_nodes_minimum": TOO_FEW_NODES, "indices_backed_up": NOT_BACKED_UP}
 _BRIEF_END = 2000
 _SHOWN_MAX = 200
 
 
 class ApiError(Exception):
-    """An error answer. `detail` follows the text of the row. `extra` has more keys, for the native API."""
+    """An API error response. `detail` is appended to the standard message; `extra` adds native API keys."""
 
     def __init__(self, row: Row, detail: str = "", extra: Mapping[str, object] | None = None) -> None:
         super().__init__(f"{row.status} {row.code} {detail}")
@@ -98,7 +98,7 @@ class ApiError(Exception):
 
 
 def shown(value: object) -> str:
-    """Return a caller's value, quoted for a message: ASCII, one line, at most 200 characters and `...`."""
+    """Quote a client-supplied value for a message, as one ASCII line truncated to 200 characters."""
     try:
         text = json.dumps(value)
     except (TypeError, ValueError):
@@ -106,7 +106,7 @@ def shown(value: object) -> str:
     return text if len(text) <= _SHOWN_MAX else text[:_SHOWN_MAX] + "..."
 
 
-# What the CSS API answers to each of our errors, and the status of the native API.
+# The CSS API error and the native API status for each exception type.
 _ANSWERS: tuple[tuple[type[ShardliftError], Row, HTTPStatus], ...] = (
     (RefusedError, NOT_UPGRADABLE, HTTPStatus.PRECONDITION_FAILED),
     (BusyError, BUSY, HTTPStatus.CONFLICT),
@@ -124,7 +124,7 @@ _ANSWERS: tuple[tuple[type[ShardliftError], Row, HTTPStatus], ...] = (
 
 
 def css_error(error: ShardliftError) -> ApiError:
-    """Return what the CSS API answers to one of our errors."""
+    """Convert a Shardlift exception to a CSS API error."""
     if isinstance(error, RefusedError):
         return _refused(error)
     row = next(row for kind, row, _ in _ANSWERS if isinstance(error, kind))
@@ -136,12 +136,12 @@ def css_error(error: ShardliftError) -> ApiError:
 
 
 def native_error(error: ShardliftError) -> ApiError:
-    """Return what the native API answers: the usual HTTP statuses, the keys of CSS, and our own."""
+    """Convert a Shardlift exception to a native API error, with a conventional HTTP status and extra keys."""
     status = next(status for kind, _, status in _ANSWERS if isinstance(error, kind))
     known = NOT_FOUND if isinstance(error, NotFoundError) else css_error(error).row
     extra = error.as_dict()
     detail = _text(error)
-    if isinstance(error, UsageError | NotFoundError):  # they repeat what the client has sent
+    if isinstance(error, UsageError | NotFoundError):  # these echo client input
         extra |= {name: _brief(text) for name, text in extra.items() if isinstance(text, str)}
         detail = _brief(detail)
     return ApiError(Row(int(status), known.code, known.text), detail, extra)
@@ -168,16 +168,16 @@ def _finding_text(finding: Finding) -> str:
 
 
 def _text(error: ShardliftError) -> str:
-    """Return message and remedy as sentences."""
+    """Format an error's message and remedy as sentences."""
     return f"{sentence(error.message)} {_instruction(error.remedy or '')}".strip()
 
 
 def sentence(text: str) -> str:
-    """Return the text with a full stop. Its first word may be the name of a field, so it stays as it is."""
+    """End the text with a period if needed. It is not capitalized, since it may start with a field name."""
     text = text.strip()
     return text if not text or text.endswith((".", "!", "?")) else text + "."
 
 
 def _instruction(text: str) -> str:
-    """Return a remedy as a sentence, with a capital letter unless it begins with a command or a path."""
+    """Format a remedy as a sentence, capitalized unless it starts with a command or a path."""
     return sentence(text[:1].upper() + text[1:] if text.split(" ", 1)[0].isalpha() else text)

@@ -1,4 +1,4 @@
-"""HTTP by uvicorn, with uvloop and httptools, which need a fifth of the CPU of its own loop and parser."""
+"""The HTTP protocol for uvicorn. uvloop and httptools use a fifth of the CPU of its default loop and parser."""
 
 from __future__ import annotations
 
@@ -8,19 +8,22 @@ from collections.abc import Callable
 
 from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol, RequestResponseCycle
 
-CUT = "shardlift.cut"  # in the scope of a request: a function that ends its connection without an answer
+CUT = "shardlift.cut"  # ASGI scope key: a function that drops the connection without a response
 HEAD_MAX_BYTES = 64 * 1024
 _HEAD_TOO_LARGE = f"Request line and headers are larger than {HEAD_MAX_BYTES} bytes."
-URL_MAX_BYTES = 2048  # ours are short, and a wrong signature over a long one takes 100 ms to check
+URL_MAX_BYTES = 2048  # valid URLs are short; rejecting the signature of a long one takes 100 ms
 _HEADERS_MAX = 100
-_PIPELINE_MAX = 32  # requests that may wait behind another one on the same connection
+_PIPELINE_MAX = 32  # pipelined requests per connection
 _NEW_OBJECTS = 50_000
 
 
 class LimitedHttp(HttpToolsProtocol):
-    """Limits the size of everything but the body: the head, trailers and chunk extensions. httptools has no limits."""
+    """An HTTP protocol that limits the size of the request line, headers, trailers and chunk extensions.
 
-    _bare_bytes = 0  # received since the last part of a body, or the last end of a request
+    httptools has no limits of its own. The body is not limited here.
+    """
+
+    _bare_bytes = 0  # bytes received since the last body chunk or the end of the last request
     _refusal = ""  # the limit that a request has exceeded
     lost: Callable[[], None] | None = None  # called once the connection is closed
 
@@ -32,14 +35,14 @@ class LimitedHttp(HttpToolsProtocol):
             self.lost = None
 
     def waits_for_client(self) -> bool:
-        """Return whether nothing happens on this connection before the client sends or reads more."""
-        cycle: RequestResponseCycle | None = self.cycle  # None until the first request, whatever uvicorn's types say
+        """Return whether the connection is idle until the client sends or reads more data."""
+        cycle: RequestResponseCycle | None = self.cycle  # None until the first request, despite uvicorn's types
         if cycle is None or self.flow.write_paused or self.transport.is_closing():
             return True
         return not self.pipeline and (cycle.response_complete or cycle.more_body)
 
     def unsent_bytes(self) -> int:
-        """Return how much of the answers the client has not taken yet, apart from what the system has buffered."""
+        """Return the number of response bytes in the write buffer, excluding the kernel's buffer."""
         transport: asyncio.Transport | None = self.transport  # None during the TLS handshake
         return 0 if transport is None else transport.get_write_buffer_size()
 
@@ -58,7 +61,7 @@ class LimitedHttp(HttpToolsProtocol):
         elif len(self.pipeline) >= _PIPELINE_MAX:
             self._refusal = f"More than {_PIPELINE_MAX} requests are queued on this connection."
         if self._refusal:
-            raise ValueError(self._refusal)  # uvicorn answers 400, and closes the connection
+            raise ValueError(self._refusal)  # uvicorn responds with 400 and closes the connection
         super().on_headers_complete()
 
     def send_400_response(self, msg: str) -> None:
@@ -80,9 +83,9 @@ class LimitedHttp(HttpToolsProtocol):
 
 
 def freeze_garbage() -> None:
-    """Let the garbage collector ignore all objects that exist now, and run less often. Call it after loading.
+    """Exclude all existing objects from garbage collection, and collect less often. Call this after startup.
 
-    Requests leave little garbage, and the collector took a tenth of the time of small ones.
+    Requests produce little garbage, yet the default settings cost a tenth of a small request's time.
     """
     gc.collect()
     gc.freeze()

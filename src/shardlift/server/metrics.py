@@ -1,4 +1,4 @@
-"""`/metrics` for Prometheus: the newest task of each cluster, and settings that Shardlift has not restored."""
+"""The Prometheus `/metrics` endpoint, which reports each cluster's latest task and unrestored settings."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ _STATES = {
 @router.get("/metrics", include_in_schema=False)
 @serves(Right.READ)
 async def show_metrics(request: Request) -> Response:
-    """Answer a scrape. It needs a token of an access key, and sees the clusters that this key may see."""
+    """Serve a Prometheus scrape. Requires an access key's token, and reports the clusters visible to that key."""
     kind, _, token = request.headers.get("authorization", "").partition(" ")
     if kind.lower() != "bearer":  # Prometheus sends its token as `Authorization: Bearer`
         token = request.headers.get("x-auth-token", "")
@@ -48,7 +48,7 @@ async def show_metrics(request: Request) -> Response:
 
 
 async def metrics_text(service: Service, project_id: str | None) -> bytes:
-    """Return all metrics as Prometheus reads them."""
+    """Render all metrics in the Prometheus text format."""
     now = service.clock.now()
     clusters = (await service.clusters(project_id)).items
     projects = dict(await service.store.projects())
@@ -68,12 +68,12 @@ class _Families(Collector):
 
 
 def task_state(task: Task) -> str:
-    """Return the state of a task as a label."""
+    """Return the value of the `state` metric label for a task."""
     phase = phase_of(task)
     if phase is Phase.STOPPED and task.status is TaskStatus.FAILED:
-        return "aborted"  # nobody has to repair it
+        return "aborted"  # needs no repair
     if phase is Phase.DONE and task.plan.automatic:
-        return "returned"  # its upgrade has failed, and is no longer the newest task
+        return "returned"  # recovered from a failed upgrade, which is no longer the latest task
     return _STATES.get(phase, str(task.status).lower())
 
 
@@ -90,7 +90,7 @@ def _families(watched: list[tuple[tuple[str, str], Task]], now: datetime) -> Ite
     left = _gauge("shardlift_task_remaining_seconds", "Estimated time remaining for a running task")
     closes = _gauge("shardlift_window_closes_seconds", "Time until the open maintenance window of a task closes")
     rules = _gauge("shardlift_rule_blocking", "Rules and gates that are blocking a running task; always 1", "rule")
-    for named, task in watched:  # by the names of its project and its cluster
+    for named, task in watched:  # labeled by project name and cluster name
         info.add_metric([*named, str(task.kind).lower(), task_state(task)], 1)
         for state, count in _node_counts(task).items():
             nodes.add_metric([*named, state], count)
@@ -107,7 +107,7 @@ def _families(watched: list[tuple[tuple[str, str], Task]], now: datetime) -> Ite
 
 
 def _node_counts(task: Task) -> dict[str, int]:
-    if task.status is TaskStatus.SUCCESS:  # without its sub-steps
+    if task.status is TaskStatus.SUCCESS:  # loaded without its sub-steps
         return {"done": len(task.total), "failed": 0, "running": 0, "waiting": 0}
     done, current = len(task.completed), len(task.current)
     failed = len({row.node for row in task.steps if row.status is StepStatus.FAILED})
@@ -120,7 +120,7 @@ def _node_counts(task: Task) -> dict[str, int]:
 
 
 def _closes_s(task: Task, now: datetime) -> float:
-    """Return for how long some window is still open. One is open now."""
+    """Return the seconds until the last open maintenance window closes. At least one must be open."""
     ends = [end for window in task.policy.windows for begin, end in window.spans(now) if begin <= now < end]
     return (max(ends) - now).total_seconds()
 
@@ -134,7 +134,7 @@ def _kept(names: dict[str, tuple[str, str]], clusters: Iterable[Cluster]) -> Met
 
 
 def _held(names: dict[str, tuple[str, str]], tasks: dict[str, Task], held: Iterable[tuple[str, str, str]]) -> Metric:
-    """Return the settings that are still changed although no task needs them."""
+    """Build the metric for changed cluster settings that no running task needs."""
     family = _gauge(
         "shardlift_setting_held",
         "Cluster settings that Shardlift has changed and not restored, without a running task; always 1",

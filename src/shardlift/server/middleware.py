@@ -1,4 +1,7 @@
-"""Gives each request an ID, an audit record, and a caller without rights. If it crashes, the client gets a 500."""
+"""Middleware that gives each request an ID, an audit record and an anonymous caller.
+
+An unhandled exception becomes a 500 response.
+"""
 
 from __future__ import annotations
 
@@ -12,12 +15,12 @@ from shardlift.access.rights import calling
 from shardlift.server.audit import write_record
 from shardlift.server.errors import SERVER_ERROR, ApiError
 
-# Pages load scripts, styles and images only as files of this server. No page shows ours in a frame.
+# Pages can load scripts, styles and images only from this server, and cannot be embedded in a frame.
 _PAGE_POLICY = (
     b"default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src 'self'; "
     b"base-uri 'none'; form-action 'self'; frame-ancestors 'none'"
 )
-# Browsers must not guess the type of an answer either, or send the address of our page to other sites.
+# Also stop browsers from sniffing content types and from sending our URLs to other sites.
 _HEADERS = (
     (b"content-security-policy", _PAGE_POLICY),
     (b"x-content-type-options", b"nosniff"),
@@ -28,7 +31,7 @@ _log = structlog.get_logger(__name__)
 
 
 class RequestGuard:
-    """ASGI middleware around all others, so it also sees what they answer or raise."""
+    """The outermost ASGI middleware, which sees the responses and exceptions of all the others."""
 
     def __init__(self, app: ASGIApp) -> None:
         self._app = app
@@ -48,7 +51,7 @@ class RequestGuard:
             nonlocal begun
             if message["type"] == "http.response.start":
                 begun = True
-                await write_record(scope, act, message["status"])  # first, so a client with an answer finds its record
+                await write_record(scope, act, message["status"])  # before the client can see the response
                 message["headers"] = [*message["headers"], *_HEADERS, (b"x-request-id", request_id.encode())]
             await send(message)
 
@@ -57,10 +60,10 @@ class RequestGuard:
                 await self._app(scope, receive, answer)
             except Exception:
                 late, logs_errors = begun, scope["app"].state.logs_errors
-                if logs_errors:  # without query, headers and body, which may contain secrets
+                if logs_errors:  # omit the query, headers and body, which may contain secrets
                     _log.exception("request_crashed", method=scope["method"], path=scope["path"])
                 if not late:
                     detail = f"Search the log for request ID {request_id}."
                     await ApiError(SERVER_ERROR, detail).response()(scope, receive, answer)
                 if late or not logs_errors:
-                    raise  # after a part of the answer has left, only a closed connection can show the error
+                    raise  # once the response has started, only closing the connection signals the error

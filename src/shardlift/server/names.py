@@ -1,4 +1,4 @@
-"""Validates the ids, names and numbers in requests."""
+"""Validation of IDs, names and numbers in requests."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ UPGRADE_TYPES = {"same": "same", "cross": "cross", "cross-engine": "cross-engine
 
 
 def upgrade_type_named(word: object) -> object:
-    """Return the upgrade type that a word means in any spelling, or else the word."""
+    """Return the canonical spelling of an upgrade type, or the value unchanged if it is not recognized."""
     return UPGRADE_TYPES.get(match_keyword(word, UPGRADE_TYPES), word)
 
 
@@ -28,12 +28,12 @@ def is_uuid(text: str) -> bool:
 
 
 def is_name(text: str) -> bool:
-    """Return whether this can be an ID or a name here. If not, we need not search the database."""
+    """Return whether the text is a well-formed ID or name, and so worth a database lookup."""
     return _NAME.fullmatch(text) is not None
 
 
 def site_of(address: str) -> str:
-    """Return what counts as one client: an IPv4 address, or the /64 network of an IPv6 address."""
+    """Return the key that identifies a client: its IPv4 address, or the /64 network of its IPv6 address."""
     try:
         parsed = ipaddress.ip_address(address)
     except ValueError:
@@ -51,7 +51,7 @@ def _whole(value: object) -> object:
     return value
 
 
-# pydantic alone would take "1.0", " 1 " and "1_0" for whole numbers.
+# By default, pydantic would accept "1.0", " 1 " and "1_0" as integers.
 Whole = BeforeValidator(_whole)
 Counted = Annotated[int, Field(ge=1, le=1000)]
 Place = Annotated[int, Field(ge=1, le=2**31 - 1)]

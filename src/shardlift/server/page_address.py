@@ -1,4 +1,4 @@
-"""The address at which other people reach the page."""
+"""The URL at which other users can reach the web UI."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from starlette.requests import Request
 
 
 def page_address(request: Request) -> tuple[str, bool]:
-    """Return the beginning of a link for colleagues, and whether it works only on this machine."""
+    """Return the base URL for shared links, and whether it works only on this machine."""
     settings, base = request.app.state.service.settings, request.base_url
     if settings.page_url:
         return settings.page_url.rstrip("/"), False
     if _is_own(base.hostname or "") and not _is_own(settings.host):
         host = socket.getfqdn() if settings.host in {"0.0.0.0", "::"} else settings.host  # noqa: S104  (only compared)
-        port = (request.scope.get("server") or ("", base.port))[1]  # a tunnel may have another one
+        port = (request.scope.get("server") or ("", base.port))[1]  # a tunnel may use a different port
         base = base.replace(hostname=f"[{host}]" if ":" in host else host, port=port)
     return str(base).rstrip("/"), _is_own(base.hostname or "")
 

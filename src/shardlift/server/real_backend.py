@@ -1,4 +1,4 @@
-"""The backend of clusters with real engines: their REST API and their hosts."""
+"""The backend for real clusters, which provides access to their REST API and their hosts."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from shardlift.system.machine import read_machine_id
 
 
 class RealBackend(Backend):
-    """Clusters on this machine, and adopted ones, whose logins the database keeps encrypted."""
+    """Backend for local clusters, and for adopted clusters whose credentials are encrypted in the database."""
 
     def __init__(self, catalogue: Catalogue, settings: Settings) -> None:
         self.catalogue: Catalogue = catalogue
@@ -48,7 +48,7 @@ class RealBackend(Backend):
         return open_adopted(cluster.nodes, access, relay)
 
     def hosts(self, cluster: Cluster) -> Hosts:
-        """Raises DriverError if this server is not in the network of the hosts."""
+        """Return the driver for a cluster's hosts. Raises DriverError if this server is not in their network."""
         if kind_of(cluster.driver).created:
             return self.local
         if self._settings.database_url and kind_of(cluster.driver).sited and cluster.site != self._settings.site:
@@ -64,14 +64,17 @@ class RealBackend(Backend):
         if access.compose is not None:
             return ComposeKeeper(self._open_project(access).services, cluster.nodes, self.catalogue)
         key = login.user, login.sudo_password, login.machine
-        if key not in self._reached:  # clusters with the same login share the connections
+        if key not in self._reached:  # clusters with the same SSH credentials share connections
             self._reached[key] = HostAgents(login, self._settings)
         return RemoteHosts(
             cluster.nodes, login.units, self._reached[key].agent, self.catalogue, self._images, access=access
         )
 
     def _open_access(self, cluster: Cluster) -> Access:
-        """Raises DriverError for a cluster of a different machine, such as in a copy of its state directory."""
+        """Decrypt a cluster's connection settings.
+
+        Raises DriverError if it was adopted locally on a different machine, as in a copied state directory.
+        """
         access = access_of(self._encryption, cluster)
         if access.ssh is not None and access.ssh.machine not in {"", self._machine}:
             raise DriverError(
@@ -88,8 +91,11 @@ class RealBackend(Backend):
         return self._projects[key]
 
     def relocated(self, cluster: Cluster, name: str, address: str, host: NewHost | None) -> Cluster:
-        """The login has the URL of each node, too. The host that the node takes is no spare host any more."""
-        if kind_of(cluster.driver).compose:  # its addresses are the names of its services
+        """Return the cluster with a node moved to a new address.
+
+        Also updates the node's URL in the encrypted connection settings, and removes its new host from the spare hosts.
+        """
+        if kind_of(cluster.driver).compose:  # Compose nodes are addressed by service name
             return cluster
         access, old = access_of(self._encryption, cluster), cluster.node(name)
         shown = f"[{address}]" if ":" in address else address
@@ -113,13 +119,16 @@ class RealBackend(Backend):
         return self.local
 
     def target(self, cluster: Cluster, ref: str) -> Image:
-        """Adopted hosts also install releases that no catalogue has."""
+        """Resolve a target image. Adopted clusters can also use releases that are not in the catalog."""
         named = self.catalogue.plain(ref, cluster.engine)
         return (not kind_of(cluster.driver).created and host_release(named, self.images())) or self.image(named)
 
 
 def _renamed(url: str, names: Mapping[str, str]) -> str:
-    """Return the URL with the new name of its host. With certificates for names alone, it is the only way there."""
+    """Return the URL with its host renamed according to `names`.
+
+    If the certificates cover only host names, this is the only URL that works.
+    """
     parts = urlsplit(url)
     new = names.get(parts.hostname or "", "")
     if not new:

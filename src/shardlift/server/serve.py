@@ -1,4 +1,4 @@
-"""One process of `shardlift serve`: the API, and the runner beside it."""
+"""The `shardlift serve` process, which runs the API server and the task runner."""
 
 from __future__ import annotations
 
@@ -52,14 +52,17 @@ def run(
     make_app: Callable[[Service], FastAPI] = create_app,
     work: Work | None = None,
 ) -> int:
-    """Serve until SIGINT or SIGTERM, then return 0. Raises BusyError if another process serves this home.
+    """Serve until SIGINT or SIGTERM, then return 0.
 
-    `readied` is called with the service and its URL once the server listens. If it raises, the server ends.
-    `make_app` adds the faults of simulated clusters, which this folder does not know. `work` replaces `working`.
+    Raises BusyError if another process is serving this state directory.
+
+    `readied`: called with the service and its URL once the server is listening. An exception stops the server.
+    `make_app`: lets the caller add fault injection for simulated clusters, which this package does not depend on.
+    `work`: replaces the default background worker, `working`.
     """
     prepare_home(settings.home)
     with no_server(settings.home):
-        (settings.home / "serve.json").unlink(missing_ok=True)  # of a server that was killed
+        (settings.home / "serve.json").unlink(missing_ok=True)  # left behind by a killed server
         try:
             uvloop.run(_serve(settings, work or partial(working, observer=observer), readied, make_app))
         finally:
@@ -68,7 +71,10 @@ def run(
 
 
 class _Server(connections.Server):
-    """Ends at a signal. Unlike uvicorn, it does not raise the signal again, because the runner must still stop."""
+    """A server that shuts down on a signal.
+
+    Unlike uvicorn, it does not re-raise the signal, because the runner still has to stop.
+    """
 
     def __init__(self, app: FastAPI, listener: socket.socket, settings: Settings, files: tls.TlsFiles | None) -> None:
         super().__init__(app, listener, settings, files=files)
@@ -91,7 +97,7 @@ class _Server(connections.Server):
                 loop.remove_signal_handler(number)
 
     def _renew(self) -> None:
-        """Use the certificate that is in the files now, for new connections. If it is unusable, keep the old one."""
+        """Reload the TLS certificate for new connections, keeping the old one if the new one is unusable."""
         assert self._files is not None
         assert self.config.ssl is not None, "uvicorn makes it before it listens"
         try:
@@ -111,10 +117,10 @@ async def _serve(settings: Settings, work: Work, readied: Readied, make_app: Cal
     listener = connections.listen(settings)
     url = build_url(settings.host, listener.getsockname()[1], tls=files is not None)
     async with open_home_service(settings, role="serve") as service:
-        await service.keys.check()  # a wrong master key stops the server here, not at each request
+        await service.keys.check()  # fail at startup, not on each request, if the master key is invalid
         await service.audit.prune()
         if not service.store.database.shared:
-            await service.leases.reap("serve:")  # those of the former server of this home, which has ended
+            await service.leases.reap("serve:")  # leases of this state directory's previous server
         await first_project(service, url)
         await follow_server(service, url)
         server = _Server(make_app(service), listener, settings, files)
@@ -136,7 +142,7 @@ def _warn(doubts: tuple[str, ...]) -> None:
 
 
 async def _ready(server: _Server, service: Service, url: str, readied: Readied) -> None:
-    """Say where the server listens, once it does. Any error here ends the server."""
+    """Wait until the server is listening, then announce its address. Any error stops the server."""
     try:
         await server.listening.wait()
         if url.startswith("http:") and not server.is_local():
@@ -155,15 +161,15 @@ async def _ready(server: _Server, service: Service, url: str, readied: Readied) 
 
 
 def _notify_systemd() -> None:
-    """Let `systemctl start` return, if systemd has started this server."""
-    address = os.environ.pop("NOTIFY_SOCKET", "")  # not for the programs that we start
+    """Send the readiness notification that `systemctl start` waits for, if running under systemd."""
+    address = os.environ.pop("NOTIFY_SOCKET", "")  # subprocesses must not inherit it
     if address:
         with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
             systemd.sendto(b"READY=1", address.replace("@", "\0", 1))
 
 
 def _announce(home: Path, url: str, server: _Server) -> None:
-    """Write down where the server listens, and the token that gives the owner of the home all rights."""
+    """Write serve.json, with the server's address and the token that grants the owner all permissions."""
     served = {
         "pid": os.getpid(),
         "mark": start_mark(os.getpid()),

@@ -1,4 +1,4 @@
-"""Requests that wait for changes: event streams, long polls and open pages. Each project and person has a limit."""
+"""Per-project and per-user limits on long-lived requests: event streams, long polls and open pages."""
 
 from __future__ import annotations
 
@@ -17,16 +17,17 @@ T = TypeVar("T")
 
 
 class Waiting:
-    """Counts the waiting requests of each project or person, at most `most` of each. `what`: their name in errors."""
+    """A limit on the number of concurrent long-lived requests per project or user."""
 
     def __init__(self, most: int, what: str) -> None:
+        """Allow up to `most` requests each. `what` describes the requests in error messages."""
         self._most = most
         self._what = what
         self._open: Counter[str] = Counter()
 
     @contextmanager
     def slot(self, whose: str) -> Iterator[None]:
-        """Count one request while it waits. Raises ThrottledError when there are as many as there may be."""
+        """Hold a request slot for the duration of the context. Raises ThrottledError if none is free."""
         if self._open[whose] >= self._most:
             raise ThrottledError(_AGAIN_S, f"{self._most} {self._what} are open; close one.")
         self._open[whose] += 1
@@ -46,9 +47,9 @@ def waiting_of(request: Request) -> Waiting:
 
 
 async def unless_gone(request: Request, work: Awaitable[T], otherwise: T) -> T:
-    """Return the result of `work`, or `otherwise` as soon as the client closes the connection.
+    """Return the result of `work`, or `otherwise` as soon as the client disconnects.
 
-    The server goes on with a request whose client has left. It would keep its slot until the end of its wait.
+    The server does not cancel a request on disconnect, so it would otherwise hold its slot until its timeout.
     """
 
     async def left() -> None:

@@ -1,4 +1,4 @@
-"""`shardlift worker`: the loops of a server, without its API."""
+"""The `shardlift worker` process, which runs a server's background loops without its API."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _log = structlog.get_logger(__name__)
 
 
 def run_worker(settings: Settings, readied: Callable[[], None]) -> int:
-    """Work until SIGINT or SIGTERM, then return 0. Raises UsageError without a database that others share."""
+    """Run the worker until SIGINT or SIGTERM, then return 0. Raises UsageError without a shared database."""
     if not settings.database_url:
         raise UsageError(
             "a worker requires the PostgreSQL database of its servers, but SHARDLIFT_DATABASE_URL is not set",
@@ -37,7 +37,7 @@ async def _work(settings: Settings, readied: Callable[[], None]) -> None:
     for number in (signal.SIGINT, signal.SIGTERM):
         asyncio.get_running_loop().add_signal_handler(number, ended.set)
     async with open_home_service(settings, role="worker") as service:
-        await service.keys.check()  # without the master key, it could not log in to adopted clusters
+        await service.keys.check()  # the master key is needed to authenticate to adopted clusters
         async with working(service):
             _log.info("working", home=str(settings.home), site=settings.site, version=__version__)
             readied()

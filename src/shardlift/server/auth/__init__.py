@@ -1,1 +1,1 @@
-"""Who calls: signatures, tokens, and how often a caller may ask."""
+"""Authentication by signature or token, and rate limiting."""

@@ -1,4 +1,7 @@
-"""Authenticates callers by signature (AK and SK) or by token. The project in the PATH decides, never a header."""
+"""Authentication of callers by signature (AK and SK) or by token.
+
+The requested project is taken from the URL path, never from a header.
+"""
 
 from __future__ import annotations
 
@@ -62,11 +65,12 @@ _TOKEN_HEADER = APIKeyHeader(
 
 @dataclass(frozen=True, slots=True)
 class Caller:
-    """An authenticated request, with the project of its key and its whole body.
+    """An authenticated caller, with the project of their key and the full request body.
 
-    `scope`: the project that the request may see, or None for all projects. Only administrators can choose it, in the
-    native API. `token`: a digest, by which a waiting request notices that its key is no longer valid. `ak`: that
-    key. The owner of the home has neither.
+    `scope`: the project that the request can access, or None for all projects. Only administrators can choose it, in
+    the native API.
+    `token`: a token digest, which a long-running request uses to detect that its key is no longer valid.
+    `ak`: the access key. The owner of the state directory has neither `token` nor `ak`.
     """
 
     service: Service
@@ -79,13 +83,13 @@ class Caller:
     ak: str = field(default="", kw_only=True)
 
     def at(self, cluster: Cluster) -> Located:
-        """Return the caller with the cluster that the path names."""
+        """Return a copy of the caller that includes the cluster from the request path."""
         return Located(**{one.name: getattr(self, one.name) for one in fields(Caller)}, cluster=cluster)
 
 
 @dataclass(frozen=True, slots=True)
 class Located(Caller):
-    """A caller, and their cluster that the path names."""
+    """An authenticated caller together with the cluster specified in the request path."""
 
     cluster: Cluster
 
@@ -95,7 +99,7 @@ async def authenticate(
     signature: Annotated[str | None, Security(_SIGNATURE_HEADER)],
     token: Annotated[str | None, Security(_TOKEN_HEADER)],
 ) -> Caller:
-    """Return the caller, or raise 401. A token cannot replace a wrong signature."""
+    """Authenticate the request, or raise a 401 error. An invalid signature does not fall back to the token."""
     service = cast("Service", request.app.state.service)
     body = None
     if signature is not None:
@@ -105,7 +109,7 @@ async def authenticate(
     elif token is not None:
         key = await key_of_token(service, request, token)
     else:
-        # Browsers and probes do this. It guesses no key, so it does not count as a refused sign-in.
+        # Browsers and probes send no credentials. They are not guessing keys, so this is not a failed sign-in.
         raise ApiError(UNAUTHENTICATED, "Neither Authorization nor X-Auth-Token was sent.")
     act, level = current_act(), level_of(key)
     identify(level)
@@ -116,7 +120,7 @@ async def authenticate(
         raise ThrottledError(wait_s, "This key has exceeded its rate limit.")
     service.keys.used(key.ak)
     structlog.contextvars.bind_contextvars(project_id=key.project_id)
-    if level is Level.VIEWER and "endpoint" in request.scope:  # do not read a body that it may not send
+    if level is Level.VIEWER and "endpoint" in request.scope:  # authorize before reading the body
         permit_route(request)
     if body is None:
         body = await read_body(request)
@@ -127,7 +131,7 @@ async def authenticate(
 
 
 def permit_route(request: Request) -> None:
-    """Raise NotPermittedError if the service would refuse the caller the request that this route `serves`."""
+    """Raise NotPermittedError unless the caller has the permission that the route requires."""
     require(right_of(request.scope["endpoint"]))
 
 
@@ -140,7 +144,7 @@ def _is_owner(request: Request, token: str) -> bool:
 
 
 async def _owner(service: Service, request: Request) -> Caller:
-    """Return the owner of the home. The audit log names their user, as it does for commands."""
+    """Return a caller for the owner of the state directory, audited by user name like a CLI command."""
     act = current_act()
     if act is not None:
         act.door, act.actor = "command", f"user:{request.headers.get(_USER_HEADER, '')[:_USER_MAX]}"
@@ -154,7 +158,7 @@ async def css_caller(
     project_id: Annotated[str, Path(description="Project ID, as `shardlift credentials` shows it.")],
     caller: Annotated[Caller, Depends(authenticate)],
 ) -> Caller:
-    """Return the caller, if the path names their own project, and they may use this route."""
+    """Return the caller after checking that they own the project in the path and can use the route."""
     if not secrets.compare_digest(project_id.encode(), caller.project_id.encode()):
         raise ApiError(NOT_PERMITTED)
     permit_route(request)
@@ -165,15 +169,15 @@ async def css_cluster(
     cluster_id: Annotated[str, Path(description="ID of the cluster, a UUID.")],
     caller: Annotated[Caller, Depends(css_caller)],
 ) -> Located:
-    """Return the caller's cluster. A missing cluster and one of another project get the same answer."""
+    """Look up the cluster in the request path. Another project's cluster gets the same response as a missing one."""
     if not is_uuid(cluster_id):
-        # Clients try a cluster's name here. They need the 404 to continue with the list of clusters.
+        # Some clients try a cluster name here, and need a 404 to fall back to listing clusters.
         raise ApiError(NOT_FOUND)
     try:
         cluster = await caller.service.cluster(cluster_id.lower(), caller.project_id)
     except NotFoundError:
         raise ApiError(NO_ACCESS) from None
-    if cluster.id != cluster_id.lower():  # the name of another cluster may be this ID
+    if cluster.id != cluster_id.lower():  # matched a cluster whose name is this ID
         raise ApiError(NO_ACCESS)
     return caller.at(cluster)
 
@@ -182,10 +186,10 @@ CssCluster = Annotated[Located, Depends(css_cluster)]
 
 
 async def _by_signature(service: Service, request: Request, header: str) -> tuple[Key, bytes]:
-    """Return the key that signed the request, and the body.
+    """Verify the request signature, and return the signing key and the body.
 
-    A signature covers the body, so we must read the body first. Before that we check everything except the key.
-    Otherwise strangers could learn which keys exist, by whether we read a body.
+    The signature covers the body, so the body must be read first. Everything except the key is checked before that;
+    otherwise, an attacker could tell which keys exist from whether the body is read.
     """
     clock = cast("Clock", request.app.state.clock)
     ak, project_id = "", ""
@@ -204,8 +208,8 @@ async def _by_signature(service: Service, request: Request, header: str) -> tupl
         try:
             return _verified(wire, claim, key, clock), body
         except SignatureError:
-            # Check again with the key as the database has it now. So a wrong secret takes as long as an unknown AK:
-            # one read and two signatures. Otherwise the time would show strangers which keys exist.
+            # Retry with the key reloaded from the database, so that an invalid secret takes as long as an unknown AK:
+            # one read and two signatures. Otherwise, timing would reveal which keys exist.
             key = await service.keys.find(ak, fresh=True) if key else None
             project_id = key.project_id if key else ""
             return _verified(wire, claim, key, clock), body
@@ -214,7 +218,7 @@ async def _by_signature(service: Service, request: Request, header: str) -> tupl
 
 
 def _verified(wire: WireRequest, claim: Claim, key: Key | None, clock: Clock) -> Key:
-    """Return the key if it signed the request. An unknown AK gets the same error as a wrong SK."""
+    """Return the key if it signed the request. An unknown AK raises the same error as an invalid SK."""
     now = clock.now()
     checked = key or Key(claim.ak, project_id="", sk=secrets.token_hex())
     if verify(wire, claim, checked.sks(now), now) == checked.sk:
@@ -223,7 +227,7 @@ def _verified(wire: WireRequest, claim: Claim, key: Key | None, clock: Clock) ->
 
 
 async def key_of_token(service: Service, request: Request, token: str) -> Key:
-    """Return the key of this token. Raises the error 401, or 429 if this address was refused too often."""
+    """Return the key for a token. Raises a 401 error, or 429 after too many failures from the same address."""
     usable = 0 < len(token) <= _TOKEN_MAX and token.isascii() and token.isprintable()
     key = await service.keys.find_token(token) if usable else None
     if key is None:
@@ -232,7 +236,10 @@ async def key_of_token(service: Service, request: Request, token: str) -> Key:
 
 
 def _refused(request: Request, reason: str, ak: str, project_id: str) -> ApiError:
-    """Return 401, or 429 if this address was refused too often. Neither blocks requests with a valid key."""
+    """Record a failed sign-in and return a 401 error, or 429 after too many failures from the address.
+
+    Requests with a valid key are never blocked by this limit.
+    """
     limits = limits_of(request)
     address = site_of(request.client.host if request.client else "")
     wait_s = limits.refused.take(address)
@@ -262,16 +269,17 @@ def _wire(request: Request, body: bytes) -> WireRequest:
 
 
 async def read_body(request: Request, *, owner: bool = False) -> bytes:
-    """Return the body: within the limits for its size and its time, whatever its Content-Length says.
+    """Read the request body, enforcing the size limit and timeout regardless of Content-Length.
 
-    Few large bodies are read at once, and others wait for their turn. So strangers cannot fill the memory.
+    Only a few large bodies are read concurrently while the others wait, so that unauthenticated clients cannot exhaust
+    memory.
     """
     if not _BODY_HEADERS & {name for name, _ in request.scope["headers"]}:
         return b""
     limit_bytes = _OWNER_BODY_MAX_BYTES if owner else BODY_MAX_BYTES
     too_large = ApiError(BODY_TOO_LARGE, f"The body is larger than {limit_bytes} bytes.")
     announced = request.headers.get("content-length", "")
-    if announced.isdecimal() and float(announced) > limit_bytes:  # `int` refuses very many digits
+    if announced.isdecimal() and float(announced) > limit_bytes:  # `int` rejects very long numbers
         raise too_large
     timeout_s = cast("Service", request.app.state.service).settings.request_timeout_s
     body = bytearray()

@@ -1,4 +1,4 @@
-"""Limits on requests per key and on refused sign-ins per address: token buckets in limited memory."""
+"""Token bucket rate limits, with bounded memory, for requests per key and failed sign-ins per address."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _LARGE_BODIES_MAX = 32
 
 
 class ThrottledError(ApiError):
-    """429 with Retry-After: whole seconds, at least one."""
+    """A 429 error with a Retry-After header of at least one whole second."""
 
     def __init__(self, wait_s: float, what: str) -> None:
         self.retry_after_s = max(math.ceil(wait_s), 1)
@@ -33,9 +33,9 @@ class ThrottledError(ApiError):
 
 
 class Buckets:
-    """One bucket per name. `rate_per_s` fills it, up to `burst`.
+    """A token bucket for each name, refilled at `rate_per_s` up to `burst`.
 
-    If there are too many, the buckets that were used longest ago go first. Their names start again with a full bucket.
+    The least recently used buckets are evicted when there are too many. An evicted name starts over with a full bucket.
     """
 
     def __init__(
@@ -47,7 +47,7 @@ class Buckets:
         self._levels: Cache[str, tuple[float, float]] = Cache(entries_max)
 
     def take(self, name: str) -> float:
-        """Take one and return 0, or return the seconds until that is possible. A rate of 0 means no limit."""
+        """Take a token and return 0, or return the seconds until one is available. A rate of 0 means no limit."""
         if self._rate_per_s == 0:
             return 0
         now_s = self._elapsed_s()
@@ -63,9 +63,12 @@ class Buckets:
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """`keys`: requests per access key. `refused`: refused sign-ins per address. `records`: their audit records.
+    """The server's rate and concurrency limits.
 
-    `large_bodies`: how many large bodies the server reads at once.
+    `keys`: requests per access key.
+    `refused`: failed sign-ins per address.
+    `records`: audit records for failed sign-ins.
+    `large_bodies`: large request bodies being read concurrently.
     """
 
     keys: Buckets
@@ -78,7 +81,7 @@ def make_limits(settings: Settings, elapsed_s: Callable[[], float]) -> Limits:
     return Limits(
         Buckets(settings.key_rate_per_s, settings.key_rate_burst, elapsed_s),
         Buckets(settings.refused_rate_per_s, settings.refused_rate_burst, elapsed_s),
-        # For all addresses together: a stranger with many addresses must not keep the disk busy.
+        # Shared by all addresses, so that an attacker with many addresses cannot keep the disk busy.
         Buckets(10, 200, elapsed_s),
         asyncio.Semaphore(_LARGE_BODIES_MAX),
     )

@@ -1,11 +1,12 @@
-"""Request signatures of CSS clients: pure functions that sign and verify.
+"""Pure functions that sign and verify CSS API requests.
 
-A signature covers method, path, query, the named headers and the whole body, each in one canonical form. We make these
-forms from the decoded path and query, as the router does. So two requests with the same signature are the same request.
+A signature covers the method, path, query, signed headers and full body, each in canonical form. The path and query are
+decoded first, as in the router, so two requests with the same signature are the same request.
 
-We accept three forms of the header, all with the same canonical request:
-`SDK-HMAC-SHA256 Access=AK`, `SDK-HMAC-SHA256 Credential=AK/date/region/service/sdk_request` (older clients) and
-`V11-HMAC-SHA256 Credential=AK/date/region/service`. We sign with the first form only.
+Three header formats are accepted, all with the same canonical request. Only the first is used for signing:
+`SDK-HMAC-SHA256 Access=AK`
+`SDK-HMAC-SHA256 Credential=AK/date/region/service/sdk_request` (older clients)
+`V11-HMAC-SHA256 Credential=AK/date/region/service`
 """
 
 from __future__ import annotations
@@ -27,26 +28,25 @@ CONTENT_HEADER = "x-sdk-content-sha256"
 DATE_FORMAT = "%Y%m%dT%H%M%SZ"
 
 _SIGNED_HEADERS_MAX = 64
-_SCOPE_PARTS = 4  # AK, date, region, service; the old SDK form has the word sdk_request behind them
+_SCOPE_PARTS = 4  # AK, date, region, service; the old SDK format appends sdk_request
 _AK = re.compile(r"[A-Za-z0-9_-]{1,128}")
 _HEADER_NAME = re.compile(r"[!#$%&'*+.^_`|~0-9a-z-]{1,128}")
 _DATE_HEADER, _CONTENT_HEADER = DATE_HEADER.encode(), CONTENT_HEADER.encode()
 _DATE = re.compile(r"[0-9]{8}T[0-9]{6}Z")
 _SIGNATURE = re.compile(r"[0-9a-f]{64}")
 _EMPTY_SHA256 = hashlib.sha256(b"").hexdigest().encode()
-# Clients send the same path and the same start of their header again and again. The caches have limits, and contain
-# no secrets.
+# Clients repeatedly send the same path and header prefix. The caches are bounded and contain no secrets.
 _CACHED = 1024
 _CACHED_CHARS = 512
 
 
 class SignatureError(Exception):
-    """The signature does not fit the request. The caller may see the text."""
+    """Raised when a request signature is invalid. The message is safe to show to the caller."""
 
 
 @dataclass(frozen=True, slots=True)
 class WireRequest:
-    """A request as it came over the wire: `path` and `query` still percent-encoded, header names in lower case."""
+    """A raw HTTP request, with `path` and `query` still percent-encoded and header names in lowercase."""
 
     method: str
     path: bytes
@@ -65,7 +65,7 @@ class WireRequest:
 
 @dataclass(frozen=True, slots=True)
 class Claim:
-    """The content of an Authorization header. `scope` is `date/region/service...`, empty for the Access form."""
+    """A parsed Authorization header. `scope` is `date/region/service...`, or empty for the `Access` format."""
 
     algorithm: str
     ak: str
@@ -75,10 +75,10 @@ class Claim:
 
 
 def parse_authorization(text: str) -> Claim:
-    """Parse an Authorization header. Raises SignatureError if it has none of the three forms."""
+    """Parse an Authorization header. Raises SignatureError if its format is not supported."""
     before, name, signature = text.rpartition("Signature=")
     if name and len(before) <= _CACHED_CHARS and _SIGNATURE.fullmatch(signature):
-        # Only the signature differs between the requests of a client, so we cache the rest.
+        # Only the signature differs between a client's requests, so the rest is cached.
         known = _claim_of(before + _NO_SIGNATURE)
         return Claim(known.algorithm, known.ak, known.scope, known.signed_headers, signature)
     return _parse(text)
@@ -109,7 +109,7 @@ _claim_of = lru_cache(_CACHED)(_parse)
 
 
 def _owner(algorithm: str, fields: Mapping[str, str]) -> tuple[str, str]:
-    """Return the access key and the scope, from `Access` or `Credential`."""
+    """Extract the access key and scope from the `Access` or `Credential` field."""
     if algorithm == SDK and "Access" in fields:
         ak, scope = fields["Access"], ""
     else:
@@ -124,7 +124,7 @@ def _owner(algorithm: str, fields: Mapping[str, str]) -> tuple[str, str]:
 
 
 def canonical_path(path: bytes) -> bytes:
-    """Return the path with each segment decoded and encoded again. It always ends in a slash."""
+    """Return the path with each segment decoded and re-encoded, and with a trailing slash."""
     return _cached_path(path) if len(path) <= _CACHED_CHARS else _path(path)
 
 
@@ -138,7 +138,7 @@ _cached_path = lru_cache(_CACHED)(_path)
 
 
 def canonical_query(query: bytes) -> bytes:
-    """Return the pairs decoded (`+` is a space), sorted, and encoded again. An empty value stays `name=`."""
+    """Decode, sort and re-encode the query parameters. `+` is a space, and an empty value stays `name=`."""
     if not query:
         return b""
     pairs = []
@@ -175,7 +175,7 @@ def _sha256(body: bytes) -> bytes:
 
 
 def check_date(request: WireRequest, claim: Claim, now: datetime) -> str:
-    """Return X-Sdk-Date. Raises SignatureError if no signature can count with this date, whatever the body is."""
+    """Validate and return the X-Sdk-Date header, without needing the body. Raises SignatureError."""
     date = _date_of(_lookup(request)(_DATE_HEADER), now)
     if claim.scope and claim.scope.split("/")[0] != date[:8]:
         raise SignatureError("the date in Credential does not match X-Sdk-Date")
@@ -183,9 +183,10 @@ def check_date(request: WireRequest, claim: Claim, now: datetime) -> str:
 
 
 def verify(request: WireRequest, claim: Claim, sk: str | Sequence[str], now: datetime) -> str:
-    """Return the secret that signed exactly this request, at most 15 minutes from `now`. Else raise SignatureError.
+    """Verify a request's signature and return the secret that produced it.
 
-    A key may have an old and a new secret. We always try both, so the time does not show which one fits.
+    Raises SignatureError if no secret matches or the date is more than 15 minutes from `now`. A key can have an old and
+    a new secret; both are always tried, so that timing does not reveal which one matches.
     """
     date = check_date(request, claim, now)
     _check_content_header(_lookup(request)(_CONTENT_HEADER), request.body)
@@ -207,9 +208,9 @@ def sign(
     headers: Mapping[str, str] | None = None,
     body: bytes = b"",
 ) -> dict[str, str]:
-    """Return `headers`, with the three of a signed request: Host, X-Sdk-Date and Authorization.
+    """Sign a request, and return `headers` with Host, X-Sdk-Date and Authorization added.
 
-    `url` is absolute and percent-encoded. Send exactly this URL and `body`.
+    `url` must be absolute and percent-encoded. Send exactly this URL and `body`.
     """
     parts = urlsplit(url)
     date = now.astimezone(UTC).strftime(DATE_FORMAT)
@@ -235,13 +236,13 @@ def _date_of(raw: bytes | None, now: datetime) -> str:
 
 def _time_of(date: str) -> datetime | None:
     try:
-        return datetime.fromisoformat(date) if _DATE.fullmatch(date) else None  # alone, it accepts other forms too
-    except ValueError:  # a 30th of February
+        return datetime.fromisoformat(date) if _DATE.fullmatch(date) else None  # it also accepts other formats
+    except ValueError:  # such as February 30
         return None
 
 
 def _check_content_header(stated: bytes | None, body: bytes) -> None:
-    """Check a stated digest of the body. `UNSIGNED-PAYLOAD` would let anyone change the body."""
+    """Verify the body digest header, if present. `UNSIGNED-PAYLOAD` is rejected because it allows tampering."""
     if stated is not None and stated.strip().lower() != _sha256(body):
         raise SignatureError("X-Sdk-Content-Sha256 must be the digest of the body; UNSIGNED-PAYLOAD is not accepted")
 

@@ -1,1 +1,1 @@
-"""The CSS API, as its SDKs and Terraform use it."""
+"""The CSS-compatible API, as used by the CSS SDKs and Terraform."""

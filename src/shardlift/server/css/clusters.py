@@ -1,4 +1,4 @@
-"""ListClusters and ShowCluster: what Shardlift has stored of a cluster, and what the cluster itself says now."""
+"""The ListClusters and ShowCluster operations, which combine stored cluster data with live status."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 router = APIRouter(prefix="/v1.0/{project_id}", tags=["CSS"])
 
 _FAILED = (TaskStatus.FAILED, TaskStatus.PARTIAL_FAILED)
-_FAILURES = {TaskKind.REBOOTING: "CSS.6002", TaskKind.REPLACING: "CSS.6004"}  # CSS has none for the other kinds
+_FAILURES = {TaskKind.REBOOTING: "CSS.6002", TaskKind.REPLACING: "CSS.6004"}  # CSS has no code for other kinds
 _INSTANCES_KEPT = 4096
 
 
@@ -116,7 +116,10 @@ async def show_cluster(found: CssCluster) -> ClusterDetail:
 
 
 async def _details(service: Service, clusters: Sequence[Cluster]) -> list[ClusterDetail]:
-    """Return clusters as CSS shows them. We read the tasks after the clusters, so a busy cluster always has one."""
+    """Return the CSS API documents for the given clusters.
+
+    Tasks are read after the clusters, so that a busy cluster always has a task.
+    """
     newest = await service.store.newest_tasks([one.id for one in clusters], brief=True)
 
     async def detail(cluster: Cluster) -> ClusterDetail:
@@ -132,9 +135,9 @@ async def _details(service: Service, clusters: Sequence[Cluster]) -> list[Cluste
 def cluster_detail(
     cluster: Cluster, image: Image | None, task: Task | None, seen: Presence, *, logs_in: bool = False
 ) -> ClusterDetail:
-    """Return the cluster. `task` is its newest one."""
+    """Build the CSS API document for a cluster, given its most recent task."""
     busy, subversion = cluster.busy_with, image.display_name if image else ""
-    busy = TaskKind.UPGRADING if busy in NEW_IMAGE else busy  # CSS has no word for undoing one
+    busy = TaskKind.UPGRADING if busy in NEW_IMAGE else busy  # CSS has no action for undoing an upgrade
     urls = [node.url for node in cluster.nodes]
     return ClusterDetail(
         id=cluster.id,
@@ -155,7 +158,10 @@ def cluster_detail(
 
 
 def _failed_reason(cluster: Cluster, task: Task | None, seen: Presence) -> FailedReason | None:
-    """A failed task counts until someone aborts it, and afterwards while a node is missing."""
+    """Return the reason why a cluster is unhealthy, or None.
+
+    A failed task is reported until it is aborted, and after that for as long as a node is missing.
+    """
     if cluster.failed_reason:
         return FailedReason(error_msg=cluster.failed_reason)
     if seen.problem:
@@ -180,7 +186,10 @@ def _instances(cluster: Cluster, task: Task | None, seen: Presence) -> list[Inst
 
 @lru_cache(maxsize=_INSTANCES_KEPT)
 def _instance(node: Node, status: ClusterStatus, made: str, size_bytes: int) -> Instance:
-    """Return a node, which answers share. Between two polls of a thousand nodes, nearly all stay the same."""
+    """Build the CSS API document for a node.
+
+    The result is cached and shared by responses, because few nodes of a large cluster change between polls.
+    """
     return Instance(
         id=node.id,
         name=node.name,
@@ -189,13 +198,13 @@ def _instance(node: Node, status: ClusterStatus, made: str, size_bytes: int) -> 
         az_code=node.zone,
         ip=node.address,
         spec_code=f"{node.instance_type}.{made}",
-        # Without type and size, Terraform keeps those that it knows.
+        # If type and size are empty, Terraform keeps its known values.
         volume=Volume(type="LOCAL" if size_bytes else "", size=size_bytes >> 30),
     )
 
 
 def _instance_status(cluster: Cluster, node: Node, task: Task | None, seen: Presence) -> ClusterStatus:
-    """Without a look at the cluster, a node is unavailable between its shutdown and its rejoin."""
+    """Return a node's status. Without live data, it is unavailable from its shutdown until it rejoins."""
     if seen.there is not None:
         return ClusterStatus.AVAILABLE if node.name in seen.there else ClusterStatus.UNAVAILABLE
     if task is None or cluster.status is not ClusterStatus.AVAILABLE:
@@ -209,6 +218,6 @@ def _instance_status(cluster: Cluster, node: Node, task: Task | None, seen: Pres
 def _percent(task: Task | None) -> int:
     if task is None or not task.total:
         return 0
-    if task.status is TaskStatus.SUCCESS:  # a moment ago
+    if task.status is TaskStatus.SUCCESS:  # it has just finished
         return 100
     return 100 * len(task.succeeded) // (len(SubStep) * len(task.total))

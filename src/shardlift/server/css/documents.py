@@ -1,4 +1,4 @@
-"""Answers of the CSS API. Pydantic makes them from our data: each field is the attribute of its name or alias."""
+"""Response models of the CSS API. Pydantic fills each field from the attribute with its name or alias."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _DISTINCT_CHARS = 8
 
 
 def css_time(at: datetime | None) -> str:
-    """Return the time in UTC without a zone, such as `2023-01-05T02:23:39`, or an empty string for None."""
+    """Format a time in UTC without an offset, such as `2023-01-05T02:23:39`. None becomes an empty string."""
     return at.astimezone(UTC).strftime("%Y-%m-%dT%H:%M:%S") if at else ""
 
 
@@ -33,7 +33,10 @@ Names = Annotated[str, BeforeValidator(",".join)]
 
 
 class CssDocument(BaseModel):
-    """JSON in the spelling of CSS. Fields with a default are not an attribute of our data, or a constant."""
+    """Base class for CSS API responses, which use camelCase keys.
+
+    A field with a default is either a constant or has no matching attribute on the domain object.
+    """
 
     model_config = ConfigDict(
         alias_generator=AliasGenerator(serialization_alias=to_camel),
@@ -74,11 +77,14 @@ class NodeStep(CssDocument):
 
     @classmethod
     def of(cls, task: Task, row: StepRow, waits: Wait | None) -> Self:
-        """Return the sub-step. Some clients show only the steps, so its text has the reason of a wait or a failure."""
+        """Build the document for a sub-step.
+
+        Some clients show only the steps, so the description includes the reason for a wait or a failure.
+        """
         if row.status in {StepStatus.WAITING, StepStatus.RUNNING}:
             waits = row.waits or waits
             desc = SubStep(row.order).desc + (f" Waiting for {waits}." if waits else "")
-            # It may wait for a retry. Text and begin of its first attempt do not count for the next one.
+            # The sub-step may be awaiting a retry, so discard the previous attempt's text and start time.
             begin = row.begin if row.status is StepStatus.RUNNING else None
             return cls.model_validate(replace(row, desc=desc, begin=begin, end=None))
         if row.status is StepStatus.SUCCESS:
@@ -90,7 +96,7 @@ class NodeStep(CssDocument):
 
 
 def _sometimes_missing(schema: dict[str, Any]) -> None:
-    """Tell readers of the API's document which fields an answer can lack."""
+    """Mark the fields that a response can omit as optional in the OpenAPI schema."""
     missing = {"imageInfo", "migrateParam", "finalAzInfoMap", "failMessage"}
     schema["required"] = [name for name in schema["required"] if name not in missing]
 
@@ -125,7 +131,7 @@ class UpgradeDetailInfo(CssDocument):
 
     @classmethod
     def of(cls, task: Task, image: Image | None) -> Self:
-        """Return the task. If `image` is None, the catalogue no longer has it, and only its ID is known."""
+        """Build the document for a task. If `image` is None (no longer in the catalog), only its ID is shown."""
         made, change = cls.model_validate(task), task.plan.zones
         failed = task.status in (TaskStatus.FAILED, TaskStatus.PARTIAL_FAILED)
         made.fail_message = task.fail_message or "" if failed else None
@@ -135,17 +141,18 @@ class UpgradeDetailInfo(CssDocument):
         if change is not None:
             asked = {"instType": change.inst_type, "migrateType": change.migrate_type}
             made.migrate_param = _json({**asked, "sourceAz": change.source, "targetAz": change.target})
-            # The zones of these nodes after the change. Those that move are in the order of `totalNodes`.
+            # The nodes in each zone after the change. Nodes that move are listed in `totalNodes` order.
             places = {name: at for at, name in enumerate(task.total)}
             final = {zone: sorted(names, key=lambda name: places.get(name, -1)) for zone, names in change.final}
             made.final_az_info_map = _json({zone: ",".join(names) for zone, names in final.items()})
-        made._show_node(task)  # noqa: SLF001  (of the same class)
+        made._show_node(task)  # noqa: SLF001  (same class)
         return made
 
     def _show_node(self, task: Task) -> None:
-        """Fill in the node at which the task is. A running task is always at one, also while it waits.
+        """Fill in the fields for the task's current node. A running task always has one, even while waiting.
 
-        Between two nodes, that is the one before: its last sub-step ends when "another node starts to be replaced".
+        Between two nodes, the previous node is reported: its last sub-step ends when "another node starts to be
+        replaced".
         """
         node, current, rows = task.shown_node, task.current, steps_shown(task, task.shown_node)
         between = task.status is TaskStatus.RUNNING and not current
@@ -185,12 +192,15 @@ def steps_shown(task: Task, node: str | None) -> tuple[StepRow, ...]:
 
 
 def evidence_text(evidence: Mapping[str, object], said: str = "") -> str:
-    """Return evidence as one line of limited length, without what `said` contains. Of lists it has the last lines."""
+    """Format evidence as a single truncated line, omitting anything already in the given description.
+
+    Only the last few items of a list are included.
+    """
     parts = []
     for key, value in evidence.items():
         text = _flat(value)
         part = f"{key}: {text}"
-        # `said` may contain a short value, such as a 1, by chance.
+        # The description may contain a short value, such as 1, by coincidence.
         if text and part not in said and (len(text) < _DISTINCT_CHARS or text not in said):
             parts.append(part)
     line = "; ".join(parts)

@@ -1,6 +1,7 @@
-"""CSS calls that only earlier releases accepted. `shardlift serve` still accepts them, and its log names the new way.
+"""Backward compatibility for CSS requests that were valid only in earlier Shardlift releases.
 
-The emulator refuses them, because CSS does: a test must not pass if the same program fails with the service.
+`shardlift serve` still accepts them, and logs what to send instead. The emulator rejects them as CSS does, so that a
+test cannot pass for a client that would fail against the real service.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ _log = structlog.get_logger(__name__)
 
 
 def agency_of(request: Request, agency: str | None) -> str:
-    """Return the agency of the request, or an empty text for none. Raises ApiError in the emulator."""
+    """Return the request's agency, or an empty string if it has none. The emulator raises ApiError instead."""
     if agency is not None:
         return agency
     if request.app.state.emulation is not None:
@@ -26,7 +27,7 @@ def agency_of(request: Request, agency: str | None) -> str:
 
 
 def type_of(request: Request, upgrade_type: str, cluster: Cluster, image: Image) -> str:
-    """Return the type of the upgrade. `same` once included newer versions of the same major."""
+    """Return the upgrade type, mapping the deprecated use of `same` within a major version to `cross`."""
     earlier = upgrade_type == "same" and cluster.version.major == image.version.major
     if request.app.state.emulation is not None or not earlier or upgrade_type_of(cluster, image) != "cross":
         return upgrade_type

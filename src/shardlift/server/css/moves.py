@@ -1,4 +1,4 @@
-"""The other CSS calls that work on nodes one by one: zone changes, node replacement and restarts."""
+"""CSS API routes for zone changes, node replacement and rolling restarts."""
 
 from __future__ import annotations
 
@@ -108,7 +108,7 @@ async def replace_node(
 
 
 async def _move(http: Request, found: Located, request: ReplaceRequest | RestartRequest) -> None:
-    """Begin the task. What this cluster cannot do answers CSS.5140."""
+    """Start a replacement or restart task. Raises CSS.5140 if the cluster does not support it."""
     try:
         await found.service.move(request, found.project_id, patience=patience_of(http))
     except (UsageError, DriverError) as error:
@@ -118,7 +118,7 @@ async def _move(http: Request, found: Located, request: ReplaceRequest | Restart
 
 
 async def _under_way(found: Located, node: str) -> bool:
-    """Return whether the running task replaces this node. Then the client has sent the same request again."""
+    """Return whether the running task is already replacing this node, which indicates a repeated request."""
     newest = (await found.service.tasks(found.cluster.id, kind=TaskKind.REPLACING, limit=1)).items
     return bool(newest) and newest[0].status is TaskStatus.RUNNING and newest[0].total == (node,)
 
@@ -131,7 +131,7 @@ async def _restart(http: Request, found: CssCluster) -> None:
     await _move(http, found, request)
 
 
-# Clients use both versions and both spellings. Here all of them do the same, a rolling restart.
+# Clients use both API versions and all of these spellings. Each one performs a rolling restart.
 for _version in ("v1.0", "v2.0"):
     for _word in ("restart", "rolling_restart", "rolling-restart"):
         router.add_api_route(

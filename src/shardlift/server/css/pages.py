@@ -1,4 +1,4 @@
-"""Pages of upgrade details. Clients poll them all the time, so the JSON of each task is made once per revision."""
+"""Paginated upgrade details. Clients poll them constantly, so each task's JSON is cached per revision."""
 
 from __future__ import annotations
 
@@ -17,7 +17,10 @@ _CACHED_MAX_BYTES = 64 << 20
 
 
 class DetailPages:
-    """Makes the pages. Each request asks the database for the revisions of its tasks, so no answer is out of date."""
+    """A cache of serialized upgrade details.
+
+    Each request reads the task revisions from the database, so responses are never stale.
+    """
 
     def __init__(self, service: Service) -> None:
         self._service = service
@@ -27,7 +30,7 @@ class DetailPages:
     async def page(
         self, project_id: str, cluster_id: str, kind: TaskKind = TaskKind.UPGRADING, start: int = 1, limit: int = 10
     ) -> bytes:
-        """Return at most `limit` tasks from the 1-based `start` on, newest first.
+        """Return a JSON page of at most `limit` tasks, newest first, from the 1-based index `start`.
 
         Raises NotFoundError if the project has no such cluster.
         """
@@ -35,13 +38,13 @@ class DetailPages:
         if found is None:
             raise NotFoundError(f"cluster {cluster_id!r} not found", field="cluster", value=cluster_id)
         images = self._service.backend.images()
-        if images != self._images:  # the JSON of a task describes its image
+        if images != self._images:  # a task's JSON includes its image
             self._images, self._cached = images, Cache(_CACHED_MAX_BYTES)
         total, revisions = found
         shown = {task_id: self._cached.get((task_id, revision)) for task_id, revision in revisions.items()}
         missing = [task_id for task_id, json in shown.items() if json is None]
         for stored in await self._service.store.known_tasks(missing):
-            # Its place in the queue changes with other tasks.
+            # A task's queue position depends on other tasks, so it cannot be cached.
             may_queue = stored.status is TaskStatus.RUNNING and stored.at_rest and not stored.paused
             task = await self._service.task(stored.id) if may_queue else stored
             detail = UpgradeDetailInfo.of(task, image_of(self._service, task.image_id))
@@ -52,7 +55,7 @@ class DetailPages:
 
 
 def image_of(service: Service, image_id: str) -> Image | None:
-    """Return the image, or None if the catalogue no longer has it."""
+    """Return the image with this ID, or None if it is neither in the catalog nor a release reference."""
     try:
         return service.backend.image(image_id)
     except NotFoundError:

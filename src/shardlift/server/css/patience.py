@@ -1,4 +1,4 @@
-"""How long a CSS request may prepare hosts before it answers."""
+"""The time that a CSS request can spend preparing hosts before it must respond."""
 
 from __future__ import annotations
 
@@ -6,9 +6,9 @@ from fastapi import Request
 
 from shardlift.work.admission import Patience
 
-PATIENCE_S = 50.0  # the SDKs wait for 120 s, and nginx for 60 s
+PATIENCE_S = 50.0  # the SDKs time out after 120 s, and nginx after 60 s
 
 
 def patience_of(request: Request) -> Patience:
-    """Call it when the request arrives."""
+    """Create the preparation deadline for a request. Call this as soon as the request arrives."""
     return Patience(request.app.state.patience_s, request.is_disconnected)

@@ -25,8 +25,8 @@ class ErrorBody(BaseModel):
         description="CSS.xxxx, or APIGW.0301 for an invalid signature or token", examples=["CSS.0001"]
     )
     error_msg: str = Field(description="The problem and its remedy", examples=["Incorrect parameters."])
-    errCode: str = Field(description="The same as error_code")  # noqa: N815  # the wire's own name
-    externalMessage: str = Field(description="`error_code : error_msg`")  # noqa: N815  # the wire's own name
+    errCode: str = Field(description="The same as error_code")  # noqa: N815  # name in the CSS API
+    externalMessage: str = Field(description="`error_code : error_msg`")  # noqa: N815  # name in the CSS API
 
 
 def _truth(value: object) -> object:

@@ -1,4 +1,4 @@
-"""Snapshots in the words of the CSS API, and what Terraform asks besides when it reads a cluster."""
+"""CSS API routes for snapshots, and the VPC endpoint query that Terraform sends when it reads a cluster."""
 
 from __future__ import annotations
 
@@ -210,7 +210,7 @@ async def list_snapshots(found: CssCluster) -> SnapshotList:
     with _css_errors():
         listed = await found.service.snapshots.list(found.cluster)
     restored = {}
-    with suppress(EngineError):  # the list is of use without them
+    with suppress(EngineError):  # the list is still useful without restore statuses
         restores = (await found.service.restores.standings(found.cluster)).restores if listed else ()
         restored = {one.snapshot: _RESTORED[one.status] for one in restores}
     return SnapshotList(backups=[_detail(found.cluster, one, restored.get(one.seen.name, "")) for one in listed])
@@ -363,7 +363,7 @@ def _with_policy(settings: SnapshotSettings, asked: PolicyBody | SettingBody) ->
 
 @contextmanager
 def _css_errors() -> Iterator[None]:
-    """Translate errors for which CSS has its own codes in snapshot calls."""
+    """Translate exceptions to the error codes that CSS uses for snapshot operations."""
     try:
         yield
     except RefusedError as error:

@@ -1,6 +1,6 @@
-"""What the service refuses, and Shardlift can do. Only `shardlift emulate --strict` refuses it, too.
+"""Restrictions of the real CSS service, which Shardlift enforces only in `shardlift emulate --strict`.
 
-The sources are the user guide and the API reference of CSS. docs/emulator.md lists these rules.
+They are taken from the CSS user guide and API reference, and are listed in docs/emulator.md.
 """
 
 from __future__ import annotations
@@ -24,21 +24,21 @@ def is_strict(request: Request) -> bool:
 
 
 def check_upgrade(cluster: Cluster) -> None:
-    """Raise ApiError unless each zone has two nodes of each type that it has at all."""
+    """Raise ApiError if any zone has only one node of some type."""
     for (zone, kind), count in Counter((node.zone, node.instance_type) for node in cluster.nodes).items():
         if count < _IN_A_ZONE:
             raise _refused(CHECK_FAILED, f"requires two nodes of each type per zone, and {zone} has one {kind} node")
 
 
 def check_retry(task: Task) -> None:
-    """Raise ApiError unless the task has failed. This also holds for its abort."""
+    """Raise ApiError unless the task has failed. CSS requires this for both retries and aborts."""
     if task.status is not TaskStatus.FAILED or task.aborting:
         state = "was aborted" if task.aborting else f"is {task.status}"
         raise _refused(NOT_RETRYABLE, f"retries and aborts only a FAILED task, and this one {state}")
 
 
 def check_abort(task: Task, cluster: Cluster, image: Image | None) -> None:
-    """Raise ApiError if the abort would leave two versions, or a half-done change of zones."""
+    """Raise ApiError if aborting would leave mixed versions or an incomplete zone change."""
     crosses = task.kind is TaskKind.UPGRADING and image is not None and image.version != cluster.version
     if task.completed and (crosses or task.kind is TaskKind.AZ_MIGRATION):
         done = f"{len(task.completed)} of {len(task.total)}"
@@ -46,7 +46,7 @@ def check_abort(task: Task, cluster: Cluster, image: Image | None) -> None:
 
 
 def check_zones(cluster: Cluster, asked: MigrateRequest) -> None:
-    """Raise ApiError unless the request adds zones as the service does."""
+    """Raise ApiError if the request violates the CSS restrictions on adding zones."""
     if asked.migrate_type != MULTI_AZ_CHANGE:
         return
     present, target = {node.zone for node in cluster.nodes}, {*listed(asked.target)}
@@ -66,14 +66,14 @@ def check_zones(cluster: Cluster, asked: MigrateRequest) -> None:
 
 
 def check_replacement(cluster: Cluster, node: Node) -> None:
-    """Raise ApiError if this is the only data node of its zone."""
+    """Raise ApiError if the node to replace is the only data node in its zone."""
     with_data = [one for one in cluster.nodes if one.zone == node.zone and one.instance_type in _WITH_DATA]
     if with_data == [node]:
         raise _refused(CHECK_FAILED, f"replaces a data node only if its zone has another one, and {node.zone} has none")
 
 
 def check_kind(kind: TaskKind) -> None:
-    """Raise ApiError for tasks that the service does not list."""
+    """Raise ApiError for a task kind that CSS cannot list."""
     if kind not in {TaskKind.UPGRADING, TaskKind.AZ_MIGRATION}:
         raise _refused(BAD_PARAMETER, f"has no action_mode {kind}")
 

@@ -1,4 +1,4 @@
-"""The upgrade calls of the CSS API. Each call translates its request for the service, and the result for CSS."""
+"""CSS API routes for upgrades, which translate between the CSS format and the service layer."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ async def upgrade_detail(
         strict.check_kind(TaskKind(action_mode))
     pages: DetailPages = request.app.state.detail_pages
     try:
-        # It finds the cluster itself. `css_cluster` would read all of it from the database, for each poll.
+        # This does its own lookup. `css_cluster` would load the whole cluster from the database on every poll.
         page = await pages.page(
             caller.project_id, cluster_id.lower(), TaskKind(action_mode), start or offset or 1, limit
         )
@@ -133,7 +133,7 @@ async def upgrade_core(
         UpgradeRequest(
             cluster_id=found.cluster.id,
             image=image.id,
-            # Clients of CSS expect `drain`, unless the cluster has a strategy of its own.
+            # CSS clients expect `drain`, unless the cluster has its own strategy.
             strategy=Strategy.DRAIN if found.cluster.strategy is Strategy.AUTO else found.cluster.strategy,
             agency=agency,
             upgrade_type=type_of(request, UPGRADE_TYPES[asked.upgrade_type], found.cluster, image),
@@ -177,10 +177,10 @@ async def retry_upgrade_task(
 
 
 async def _begin(request: Request, found: Located, one_by_one: UpgradeRequest, batch_size: int) -> None:
-    """Begin the upgrade in batches if that is possible. Otherwise begin it node by node, and log why."""
+    """Start the upgrade in batches if possible. Otherwise, upgrade one node at a time and log the reason."""
     strategy, reason, patience = found.cluster.strategy, "", patience_of(request)
     if strategy is Strategy.DRAIN and request.app.state.emulation is not None:
-        strategy = Strategy.AUTO  # there, `drain` is the default, and nobody's choice
+        strategy = Strategy.AUTO  # in the emulator, `drain` is just the default
     if batch_size > 1 and strategy.keeps_data:
         in_batches = replace(one_by_one, strategy=strategy, batch_size=batch_size, needs_batches=True)
         try:

@@ -1,6 +1,6 @@
-"""Shardlift's own API under /api/v1."""
+"""Shardlift's native API, served under /api/v1."""
 
-# The modules with routes. A command imports them in this order until one has its route, so the usual ones come first.
+# A CLI command imports these modules in order until it finds its route, so the most used ones come first.
 PARTS = tuple(
     f"{__name__}.{name}"
     for name in (

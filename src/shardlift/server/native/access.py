@@ -1,4 +1,4 @@
-"""The caller of the native API, and whose clusters and tasks they see."""
+"""FastAPI dependencies that resolve the native API caller and the clusters and tasks they can access."""
 
 from __future__ import annotations
 
@@ -33,8 +33,8 @@ async def scoped(
         ),
     ] = None,
 ) -> Caller:
-    """Return the caller with the scope of the request. 403 if they may not choose it, or not use this route."""
-    if project is not None and not (project and project == caller.project_id):  # the owner of the home has no project
+    """Return the caller, scoped to the requested project. Raises a 403 error if it or the route is forbidden."""
+    if project is not None and not (project and project == caller.project_id):  # the owner has no project
         require(Right.MANAGE_PROJECTS, "access a different project")
         caller = replace(caller, scope=None if project == ALL_PROJECTS else await caller.service.project_id(project))
     permit_route(request)
@@ -48,7 +48,7 @@ ClusterRef = Annotated[str, Path(description="Cluster ID or name")]
 
 
 async def located(cluster: ClusterRef, caller: SignedIn) -> Located:
-    """Return the caller's cluster. Tenants get the same 404 for a missing cluster and another project's cluster."""
+    """Look up a cluster for the caller. Tenants get the same 404 for missing and other projects' clusters."""
     near = ""
     try:
         if is_name(cluster):
@@ -62,7 +62,7 @@ async def located(cluster: ClusterRef, caller: SignedIn) -> Located:
 
 
 async def checkable(cluster: ClusterRef, caller: SignedIn) -> Located:
-    """Return the caller's cluster, for a check. The 403 of the service comes before any 400 for the body."""
+    """Look up a cluster and authorize checking it, so that a 403 takes precedence over a 400 for the body."""
     found = await located(cluster, caller)
     permit_check(caller.service.backend, found.cluster)
     return found
@@ -72,17 +72,17 @@ TaskRef = Annotated[str, Path(description="Task ID or its prefix, or a cluster n
 
 
 async def task_of_caller(task_id: TaskRef, caller: SignedIn) -> Task:
-    """Return the caller's task. A cluster stands for its running task, or else for its newest one."""
+    """Look up a task for the caller. A cluster name resolves to its running task, or else its latest one."""
     return await _task(task_id, caller, unfinished=False)
 
 
 async def unfinished_task(task_id: TaskRef, caller: SignedIn) -> Task:
-    """Return the caller's task. A cluster also stands for an earlier task that has failed, and can still go on."""
+    """Look up a task for the caller. A cluster name can also resolve to an older, resumable failed task."""
     return await _task(task_id, caller, unfinished=True)
 
 
 async def _task(ref: str, caller: Caller, *, unfinished: bool) -> Task:
-    """Tenants get the same 404 for a missing task and another project's task."""
+    """Look up a task by reference. Tenants get the same 404 for missing and other projects' tasks."""
     near = ""
     try:
         if is_name(ref):
@@ -95,7 +95,7 @@ async def _task(ref: str, caller: Caller, *, unfinished: bool) -> Task:
 
 
 async def ref_of(caller: Caller, task: Task, cluster_name: str) -> str:
-    """Return the word for the task in the caller's next command, which will name no project."""
+    """Return a task reference that the caller can use in a command without specifying a project."""
     return await caller.service.task_ref(task, cluster_name, caller.project_id or None)
 
 
@@ -106,9 +106,10 @@ OfUnfinished = Annotated[Task, Depends(unfinished_task)]
 
 
 async def one_project(caller: Caller) -> str:
-    """Return the project that a new thing belongs to. The owner of the home need not name it.
+    """Return the ID of the project in which to create a resource.
 
-    Raises UsageError if the request has named all of them.
+    The owner of the state directory falls back to the default project. For other callers, raises UsageError if the
+    request is scoped to all projects.
     """
     if caller.scope is not None:
         return caller.scope

@@ -1,4 +1,4 @@
-"""Creating and deleting clusters, and their traffic hooks, in the native API."""
+"""Native API routes for creating and deleting clusters, and for their traffic hooks."""
 
 from __future__ import annotations
 
@@ -130,6 +130,6 @@ async def remove_hook(found: OfCluster) -> HookAnswer:
 
 def _header(text: str) -> tuple[str, str]:
     name, colon, value = text.partition(":")
-    if not colon:  # the text may be a secret, so no error shows it
+    if not colon:  # the text may be a secret, so keep it out of the error
         raise UsageError("a header has no colon", field="headers", remedy="specify it as `Name: value`")
     return name.strip(), value.strip()

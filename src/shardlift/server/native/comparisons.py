@@ -1,4 +1,4 @@
-"""Comparisons of the answers of two versions, in the native API."""
+"""Native API routes for comparing query results between two versions."""
 
 from __future__ import annotations
 

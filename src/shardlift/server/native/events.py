@@ -1,8 +1,8 @@
-"""Server-sent events: the changes of a task, or of a cluster, as they happen.
+"""Server-sent event streams for changes to a task or a cluster.
 
-The server queues nothing. It makes the next event when the client has taken the last one, from the newest state of the
-task. So a slow client gets fewer and newer events, and needs no more memory than a fast one. Clients that follow the
-same task share one reading of it. If someone revokes a client's key, its streams end.
+Events are not queued. Each one is generated from the task's latest state after the client has consumed the previous
+one, so a slow client gets fewer, newer events and uses no more memory than a fast one. Clients that follow the same
+task share one read of it. Revoking a key closes its streams.
 """
 
 from __future__ import annotations
@@ -30,13 +30,13 @@ from shardlift.watching.database_changes import SignedOutError
 
 router = APIRouter(prefix="/api/v1", tags=["native"])
 
-# The server ends a stream after this time, and the client continues with `Last-Event-ID`.
+# The server closes a stream after this time, and the client resumes with `Last-Event-ID`.
 STREAM_MAX_S = 3600.0
 HEARTBEAT_S = 15.0
 _RETRY_MS = 2000
 _FRESH = -1
 _BEAT = ServerSentEvent(comment="ping")
-# One event; readers of OpenAPI take the schema of a stream for that of its items.
+# The schema of a single event: OpenAPI tools treat a stream's schema as the schema of its items.
 _EVENT = {
     "type": "object",
     "properties": {
@@ -58,18 +58,21 @@ _STREAM: dict[int | str, dict[str, Any]] = {
 
 
 class EventStream(StreamingResponse):
-    """Send events until the client leaves. The server closes the connection of a client that reads nothing."""
+    """A response that streams events until the client disconnects.
 
-    # Its media type is not a default: FastAPI would document errors under it.
+    The server closes the connection if the client stops reading.
+    """
+
+    # The media type is not a class attribute, because FastAPI would document error responses with it.
 
     def __init__(self, content: AsyncIterator[bytes], status_code: int = 200) -> None:
-        # Proxies must neither keep nor hold back what they pass on.
+        # Proxies must not cache or buffer the stream.
         headers = {"Cache-Control": "no-cache", "X-Accel-Buffering": "no"}
         super().__init__(content, status_code, headers, media_type="text/event-stream")
 
 
 async def _slot(request: Request, caller: SignedIn) -> AsyncIterator[None]:
-    """Count the stream among the project's waiting requests until its answer ends, however it ends."""
+    """Count the stream against the project's limit on open requests until the response ends for any reason."""
     with waiting_of(request).slot(caller.project_id):
         yield
 
@@ -81,10 +84,10 @@ LastEvent = Annotated[
 
 
 async def _revision(last_event_id: LastEvent = None) -> int:
-    """The revision that the client has; `_FRESH` when it has none."""
+    """Parse the client's last revision from the Last-Event-ID header, or return `_FRESH` if it is absent."""
     if last_event_id is None:
         return _FRESH
-    if not (last_event_id.isascii() and last_event_id.isdigit() and len(last_event_id) <= 18):  # noqa: PLR2004  (fits)
+    if not (last_event_id.isascii() and last_event_id.isdigit() and len(last_event_id) <= 18):  # noqa: PLR2004  (int64)
         raise UsageError(
             "Last-Event-ID does not belong to this stream",
             field="Last-Event-ID",
@@ -95,7 +98,7 @@ async def _revision(last_event_id: LastEvent = None) -> int:
 
 
 async def _task_and_revision(last_event_id: LastEvent = None) -> tuple[str, int]:
-    """Id of the task and its revision that the client has."""
+    """Parse the Last-Event-ID header of a cluster stream into a task ID and a revision."""
     if last_event_id is None:
         return "", _FRESH
     task_id, _, revision = last_event_id.partition(":")
@@ -123,7 +126,7 @@ async def _task_events(caller: Caller, task: Task, seen: int) -> AsyncIterator[S
     end_s = caller.clock.elapsed_s() + STREAM_MAX_S
     seen = seen if seen <= task.revision else _FRESH
     yield ServerSentEvent(comment="events of a task", retry=_RETRY_MS)
-    while True:  # ends by the clock, or with the task
+    while True:  # until the deadline or the end of the task
         if task.revision > seen:
             for event in _changes(task, seen, caller.clock.now(), str(task.revision)):
                 yield event
@@ -136,7 +139,7 @@ async def _task_events(caller: Caller, task: Task, seen: int) -> AsyncIterator[S
         try:
             changed = await caller.service.follower.past(task.id, seen, HEARTBEAT_S, caller.token)
         except (NotFoundError, SignedOutError):
-            return  # its cluster was deleted, or its key revoked
+            return  # the cluster was deleted or the key was revoked
         if changed is None:
             yield _BEAT
         task = changed or task
@@ -186,11 +189,14 @@ async def _cluster_events(found: Located, last: tuple[str, int]) -> AsyncIterato
                 busy = now.busy_with
                 yield _cluster(replace(found, cluster=now))
     except (NotFoundError, SignedOutError):
-        return  # it was deleted, or its key revoked
+        return  # the cluster was deleted or the key was revoked
 
 
 def _had(pages: tuple[tuple[str, int], ...], last: tuple[str, int]) -> dict[str, int]:
-    """Return, by task, the revision that the client has. It needs no events of tasks before its last one."""
+    """Return the revision that the client has already seen for each task.
+
+    Tasks older than the client's last one are treated as fully seen.
+    """
     ids = [task_id for task_id, _ in pages]
     known = last[0] in ids
     older = pages[: ids.index(last[0]) if known else max(len(ids) - 1, 0)]
@@ -205,9 +211,9 @@ async def _encoded(events: AsyncIterator[ServerSentEvent]) -> AsyncIterator[byte
 
 
 def _changes(task: Task, seen: int, now: datetime, event_id: str) -> list[ServerSentEvent]:
-    """Return the changes of the task since the revision `seen`. The last event has the id."""
+    """Return events for the task's changes since revision `seen`. Only the last event carries the ID."""
     rows = [row for row in task.steps if row.revision > seen and (row.begin or seen != _FRESH)]
-    rows.sort(key=lambda row: row.revision)  # stable: what changed together keeps the order of the plan
+    rows.sort(key=lambda row: row.revision)  # stable sort: simultaneous changes stay in plan order
     steps = [ServerSentEvent(event="step", data=StepDocument.model_validate(row)) for row in rows]
     return [*steps, ServerSentEvent(event="task", data=TaskHead.of(task, now), id=event_id)]
 

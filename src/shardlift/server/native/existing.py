@@ -1,4 +1,4 @@
-"""Clusters that Shardlift did not create, in the native API: checked by URL, adopted and forgotten."""
+"""Native API routes for checking, adopting and forgetting clusters that Shardlift did not create."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ class ExistingBody(AccessBody, RuleOptionsBody):
     via: Via = Field(default_factory=list)
     canary: bool = Field(default=False, description="Plan the upgrade with a canary")
     downtime: bool = Field(default=False, description="All nodes stop together")
-    # This request has always accepted values such as "2" and "yes".
+    # Not strict, for backward compatibility with values such as "2" and "yes".
     batch_size: int = Field(default=1, ge=1, le=1000, description="Nodes that are upgraded at the same time")
     backup_check: bool = Field(default=False, description="Refuse unless every index is in a successful snapshot")
 

@@ -1,4 +1,4 @@
-"""Groups in the native API: clusters that upgrade one after the other, each perhaps after a snapshot."""
+"""Native API routes for groups, which upgrade several clusters in sequence, with optional snapshots."""
 
 from __future__ import annotations
 

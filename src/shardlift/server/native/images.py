@@ -1,4 +1,4 @@
-"""Engine images in the native API."""
+"""Native API routes for engine images."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Access keys, agencies and the audit log in the native API. Projects see their own; administrators change them."""
+"""Native API routes for access keys, agencies and the audit log.
+
+A project can read its own, but only administrators can change them.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Changes of zones, replacements and restarts in the native API."""
+"""Native API routes for zone changes, node replacements and restarts."""
 
 from __future__ import annotations
 

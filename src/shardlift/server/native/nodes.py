@@ -1,4 +1,4 @@
-"""A task's plan, and its nodes page by page, in the native API."""
+"""Native API routes for upgrade plans and the paginated node list of a task."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Long work that goes on after its request was answered, in the native API."""
+"""Native API routes for long-running background operations."""
 
 from __future__ import annotations
 

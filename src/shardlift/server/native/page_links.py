@@ -1,4 +1,4 @@
-"""Links that open the page, and sign a person in."""
+"""The native API route that creates sign-in links for the web UI."""
 
 from __future__ import annotations
 
@@ -38,6 +38,6 @@ async def make_page_link(request: Request, caller: SignedIn) -> PageLink:
     person = Person(name, Role.of(caller.level), project_id, caller.token, caller.ak, account)
     link = await caller.service.sessions.link(person.guest if body.shared else person, shared=body.shared)
     base, only_here = page_address(request)
-    if not body.shared:  # who asks can reach this server where they have asked
+    if not body.shared:  # a personal link uses the address that the caller connected to
         base, only_here = str(request.base_url).rstrip("/"), False
     return PageLink(url=f"{base}/enter/{link}", only_here=only_here)

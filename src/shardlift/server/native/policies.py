@@ -1,4 +1,4 @@
-"""The policy of a task from the body of a request."""
+"""Conversion of a request body to a task policy."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ Asked = TypeVar("Asked", UpgradeRequest, MigrateRequest, ReplaceRequest, Restart
 
 
 def with_policy(found: Located, request: Asked, body: PolicyBody, *, canary: bool = False) -> Asked:
-    """Return the request with the policy of its body. `canary`: what counts if the body does not say."""
+    """Return the request with the body's policy applied. `canary` is the default if the body omits it."""
     policy = replace(request.policy, by_hand=body.by_hand, host_command=body.host_command, downtime=body.downtime)
-    # The 403 of the service comes before the 400 for a gate or a window.
+    # Authorize first, so that a 403 takes precedence over a 400 for an invalid gate or window.
     permit_values(found.service.spare_hosts, found.cluster, replace(request, policy=policy))
     canary = canary and not body.downtime if body.canary is None else body.canary
     return replace(request, policy=replace(policy, canary=canary, gates=body.limits.gates, windows=body.limits.windows))

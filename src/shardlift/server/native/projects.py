@@ -1,4 +1,4 @@
-"""Projects and the master key in the native API."""
+"""Native API routes for projects and the master key."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ class RotatedDocument(BaseModel):
 
 
 async def shown_once(request: Request, response: Response, caller: Caller, made: Credentials) -> CredentialsDocument:
-    """Answer with secrets that nothing on the way may keep. The home's own profile has them, if they belong there."""
+    """Build an uncacheable response with new credentials, and update the local profile if they belong in it."""
     response.headers["Cache-Control"] = "no-store"
     shown = replace(made, url=str(request.base_url).rstrip("/"))
     key = await caller.service.keys.find(made.ak)

@@ -1,4 +1,4 @@
-"""Rebuilding indices that a newer version cannot open, in the native API."""
+"""Native API routes for rebuilding indices that a newer version cannot open."""
 
 from __future__ import annotations
 

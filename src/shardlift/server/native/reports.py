@@ -1,4 +1,4 @@
-"""The report on a task in the native API."""
+"""The native API route for task reports."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Snapshots and their restores in the native API."""
+"""Native API routes for snapshots and restores."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""How all clusters, one cluster or one task stand: what `shardlift status` shows."""
+"""Native API routes for cluster and task status, as shown by `shardlift status`."""
 
 from __future__ import annotations
 
@@ -22,8 +22,8 @@ from shardlift.watching.monitor import OLD_S
 
 router = APIRouter(prefix="/api/v1", tags=["native"])
 
-_NAMED_MAX = 5  # clusters that need nothing
-# A few clusters are asked each time. For many, the readings count that a server takes each minute anyway.
+_NAMED_MAX = 5  # more healthy clusters are collapsed into one line
+# A few clusters are queried on each request. With many, the server's once-a-minute readings are reused.
 _FRESH_EACH_S, _FRESH_MAX_S, _FRESH_S = 0.3, OLD_S - 3, 1.0
 
 

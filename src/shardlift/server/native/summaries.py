@@ -1,4 +1,4 @@
-"""Summaries as documents of the native API, for the caller who asks."""
+"""Conversion of status summaries to native API documents, according to the caller's permissions."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ def with_verdict(answer: Checked, verdict: Summary) -> Checked:
 
 @contextmanager
 def refused_as_checked(found: Located, request: UpgradeRequest | Move) -> Iterator[None]:
-    """Give a refusal by rules the sentence that the check of the same request has."""
+    """Replace the message of a RefusedError that has findings with the headline that a check would report."""
     try:
         yield
     except RefusedError as error:

@@ -1,4 +1,4 @@
-"""Clusters and tasks in the native API: node states, progress and long polls."""
+"""Native API routes for clusters and tasks, including node states, progress and long polling."""
 
 from __future__ import annotations
 
@@ -85,7 +85,8 @@ async def show_cluster(
 async def _with_states(service: Service, cluster: Cluster) -> ClusterDocument:
     spares = await service.store.spares(cluster.id)
     if cluster.status is ClusterStatus.AVAILABLE and cluster.busy_with is None:
-        # It answers meanwhile, so a silent cluster costs its time only once. A task may have it down on purpose.
+        # Start the read in the background, so that an unreachable cluster causes only one timeout. Busy clusters are
+        # skipped, because a task may have stopped them on purpose.
         await service.monitor.read(cluster, fresh_s=0, patience_s=0)
     made = ClusterDocument.of(cluster, await service.node_states(cluster, spares), spares)
     standing = await standings.of_cluster(service, cluster)

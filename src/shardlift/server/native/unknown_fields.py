@@ -1,4 +1,7 @@
-"""Unknown fields in upgrade requests. They are ignored and reported, unless ignoring one would change the result."""
+"""Handling of unknown fields in upgrade requests.
+
+They are ignored and reported, unless ignoring one would change the result.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +30,7 @@ def _is_text(value: object) -> bool:
     return isinstance(value, str | list) and bool(value)
 
 
-# Each safeguard and target by its place in the body, with a test for the values that have an effect.
+# Maps the path of each safeguard or target field to a predicate for the values that have an effect.
 _PROTECTED: Mapping[str, Callable[[object], bool]] = {
     "image": lambda value: _is_text(value) or isinstance(value, float),
     **dict.fromkeys(("snapshot", "rehearse", *RULE_FLAGS), _is_true),
@@ -60,9 +63,9 @@ _PLACES = {
 
 
 def reject_misplaced(unknown: Mapping[str, Any], known: Mapping[str, Any]) -> None:
-    """Raise UsageError if an unknown field is meant as a safeguard or as the target, and the real field is missing.
+    """Raise UsageError if an unknown field looks like a safeguard or target field that is not set.
 
-    `known`: the fields that the request has set.
+    `known` contains the valid fields that the request has set.
     """
     for number, (name, value) in enumerate(unknown.items()):
         place = _find_place(name, misspelled=number < _COMPARED_MAX)

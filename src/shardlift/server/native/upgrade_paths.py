@@ -1,4 +1,4 @@
-"""Upgrade paths in the native API. Their public name there is route."""
+"""Native API endpoints for upgrade paths, which the API calls `route`."""
 
 from __future__ import annotations
 

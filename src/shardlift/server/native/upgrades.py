@@ -1,4 +1,4 @@
-"""Upgrades of a single task in the native API, and the state of the upgrade to a target."""
+"""Native API routes for single-task upgrades, and for checking whether an upgrade is needed."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The way back after an upgrade with a downtime, in the native API: the rollback, and its end."""
+"""Native API routes for rolling back or finalizing an upgrade that used a full-cluster restart."""
 
 from __future__ import annotations
 

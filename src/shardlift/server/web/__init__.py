@@ -1,1 +1,1 @@
-"""The page: HTML from the server, kept current by one event stream per tab."""
+"""The web UI: server-rendered HTML, kept up to date by one event stream per browser tab."""

@@ -1,4 +1,4 @@
-"""Errors as pages, for those that no form can show."""
+"""Error pages, for errors that cannot be displayed in a form."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from shardlift.server.web.visitors import SignInNeededError
 
 
 def is_page(request: Request) -> bool:
-    """Return whether a browser asks for a page or its events, and not a program for an API."""
+    """Return whether the request is for a web page or its event stream, rather than for an API."""
     path, accept = request.scope["path"], request.headers.get("accept", "")  # `url` fails for a malformed host
     return path.startswith(f"{LIVE}/") or (
         "text/html" in accept and not path.startswith(("/api/", "/v1", "/v2", "/docs"))
@@ -25,10 +25,10 @@ def is_page(request: Request) -> bool:
 
 
 def error_page(request: Request, error: Exception, status: int) -> Response:
-    """Return an error as a page with its remedy, or the page to sign in."""
-    if isinstance(error, ThrottledError):  # a browser does not ask again for a stream with this answer
+    """Render an error and its remedy as a web page, or redirect to the sign-in page."""
+    if isinstance(error, ThrottledError):  # a browser does not reconnect a stream after a 429
         return error.response()
-    if request.scope["path"].startswith(f"{LIVE}/"):  # the script of the page then loads it again
+    if request.scope["path"].startswith(f"{LIVE}/"):  # this event makes the page's script reload it
         return Response(SIGNED_OUT, media_type="text/event-stream")
     if isinstance(error, SignInNeededError):
         query = request.scope["query_string"].decode("latin-1")
@@ -38,7 +38,7 @@ def error_page(request: Request, error: Exception, status: int) -> Response:
 
 
 def explained(request: Request, error: Exception) -> Shown:
-    """Return the main part of the page of an error."""
+    """Render the main content of an error page."""
     message, remedy = "page not found", ""
     if isinstance(error, ShardliftError):
         message, remedy = error.message, error.remedy or ""
@@ -51,6 +51,6 @@ def explained(request: Request, error: Exception) -> Shown:
 
 
 def _back(request: Request) -> str:
-    """Return the page of the task or the cluster that the request is about, and else the list."""
+    """Return the URL of the task or cluster that the request refers to, or else of the cluster list."""
     below = re.match(r"(/(?:tasks|clusters)/[\w.-]+)/.", request.scope["path"], re.ASCII)
     return below[1] if below else "/"

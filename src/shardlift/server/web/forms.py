@@ -1,4 +1,4 @@
-"""What people have typed. An error stands beside its field, and the form keeps its values."""
+"""Form handling. A rejected form keeps its values and shows each error next to its field."""
 
 from __future__ import annotations
 
@@ -21,7 +21,11 @@ from shardlift.summary.wording import sentence
 
 @dataclass(slots=True)
 class Form:
-    """`errors`: by the name of their field. `problem`, `findings`: an error of no field. `status`: for HTTP."""
+    """The submitted values and validation errors of a form.
+
+    `errors` is keyed by field name. `problem` and `findings` describe an error that belongs to no field. `status` is
+    the HTTP status of the response.
+    """
 
     values: Mapping[str, str]
     errors: dict[str, str] = field(default_factory=dict)
@@ -33,7 +37,10 @@ class Form:
         return self.values.get(name, "").strip()
 
     def refuse(self, visit: Visitor, error: ShardliftError, *names: str, **other: str) -> None:
-        """Show the error beside its field, if that is one of `names`. `other`: our names for those of the service."""
+        """Attach an error to its field if that field is in `names`, or else to the form as a whole.
+
+        Keyword arguments map the service's field names to the form's.
+        """
         answer, theirs = native_error(error), (error.field or "").lstrip("-").replace("-", "_").lower()
         self.status, visit.request.scope[CODE] = answer.row.status, answer.row.code
         self.findings = error.findings if isinstance(error, RefusedError) else ()
@@ -49,16 +56,16 @@ class Form:
             self.problem = words
 
     def render_page(self, visit: Visitor, template: str, **values: object) -> HTMLResponse:
-        """Return the page of a template that shows this form, with the form's HTTP status."""
+        """Render a template with this form, using the form's HTTP status for the response."""
         return page(visit, shown(template, form=self, **values), status=self.status)
 
     def require_name(self, name: str) -> None:
-        """Raise UsageError unless the person has typed this name."""
+        """Raise UsageError unless the user typed the given name as confirmation."""
         if self["confirm"] != name:
             raise UsageError(f"the cluster's name is {name}", field="confirm", remedy="type this name to confirm")
 
     def require_sure(self) -> None:
-        """Raise UsageError unless the person has ticked that they mean it."""
+        """Raise UsageError unless the user selected the confirmation checkbox."""
         if self["sure"] != "yes":
             raise UsageError("this overrides your own policy", field="sure", remedy="select the checkbox to confirm")
 
@@ -71,5 +78,5 @@ class Form:
         return {name: self[name] for name in LIMITS if self[name]}
 
     def policy(self) -> Policy:
-        """Return the policy of the fields `canary`, `window`, and those of the limits. Raises UsageError."""
+        """Build a task policy from the canary, maintenance window and gate fields. Raises UsageError."""
         return policy_of(self["canary"] == "yes", self.gates, self.windows)

@@ -1,6 +1,7 @@
-"""Pages that stay current. All people with the same rights share one rendering, and each event as bytes.
+"""Live-updating pages.
 
-So a hundred open pages cost little more than one. An event has only the lines of the page that are new.
+Users with the same permissions share one rendering and its encoded events, so a hundred open pages cost little more
+than one. An event contains only the lines that changed.
 """
 
 from __future__ import annotations
@@ -33,18 +34,21 @@ Render = Callable[[], Awaitable[Shown]]
 Route = TypeVar("Route", bound=Callable[..., Awaitable[Response]])
 
 LIVE = "/live"
-# Between two events: usually, for a page that is slow to render, and for a crowd. After 15 s, a page says it is old.
+# Update intervals: normal, for slow pages, and for many viewers. A page reports itself stale after 15 s.
 _PACE_S, _SLOW_PACE_S, _CROWD_PACE_S, _FEW = 2.0, 6.0, 8.0, 10
-_REST = 20  # for each second of rendering, this many pass before the next one
+_REST = 20  # seconds to wait per second spent rendering
 _SHARED_S = 1.5
-_STREAM_S, _CHECK_S = 3600.0, 2.0  # then the browser connects again; between two looks at who is still signed in
+_STREAM_S, _CHECK_S = 3600.0, 2.0  # stream lifetime; interval between session checks
 _KEPT = 200
 _BEAT = format_sse_event(event="beat", data_str="")
 SIGNED_OUT = format_sse_event(event="signed-out", data_str="")
 
 
 def live_route(router: APIRouter, path: str, events: str = "") -> Callable[[Route], Route]:
-    """Add a route that answers with `live_page`, and the route of its events. `events`: if that has another path."""
+    """Return a decorator that registers a `live_page` route along with its event stream route.
+
+    `events` overrides the path of the event stream.
+    """
 
     def add(route: Route) -> Route:
         router.get(f"{LIVE}{events or path}", dependencies=[Depends(_place)], name=f"{route.__name__}_events")(route)
@@ -54,13 +58,19 @@ def live_route(router: APIRouter, path: str, events: str = "") -> Callable[[Rout
 
 
 async def _place(visit: Visit) -> AsyncIterator[None]:
-    """Count the open page among those of its person. All sign-ins of a key are one person, and so are its guests."""
+    """Count an open page against the user's limit.
+
+    All sessions of one key share a limit, and all guests of that key share another.
+    """
     with cast("Waiting", visit.request.app.state.pages).slot(visit.person.counted):
         yield
 
 
 async def live_page(visit: Visitor, render: Render, events: str = "") -> Response:
-    """Return the page, or its events. `render` may only use the rights and the project of the person."""
+    """Return the rendered page, or its event stream if that was requested.
+
+    The result is shared between users, so `render` must depend only on the user's permissions and project.
+    """
     renderings, path = cast("Renderings", visit.request.app.state.renderings), visit.request.scope["path"]
     query = f"?{visit.request.url.query}" if visit.request.url.query else ""
     address = f"{LIVE}{events or path.removeprefix(LIVE)}{query}"
@@ -73,14 +83,17 @@ async def live_page(visit: Visitor, render: Render, events: str = "") -> Respons
 
 @dataclass(frozen=True, slots=True)
 class Rendered:
-    """A page as it was at `begun_s`. `events`: those that lead here from earlier renderings, by their `begun_s`."""
+    """A page as rendered at time `begun_s`.
+
+    `events` caches the update event from each earlier rendering, keyed by that rendering's `begun_s`.
+    """
 
     shown: Shown
     begun_s: float
     events: dict[float, bytes] = field(default_factory=dict)
 
     def event_after(self, before: Rendered | None) -> bytes:
-        """Return the event for a page that shows `before`; None for one that shows something unknown."""
+        """Return the event that updates a page from the rendering `before`, or replaces it fully if that is None."""
         known, shown = -1 if before is None else before.begun_s, self.shown
         if before is not None and before.shown == shown:
             return _BEAT
@@ -93,7 +106,7 @@ class Rendered:
 
 
 def patch(old: Sequence[str], new: Sequence[str]) -> list[str | list[int]]:
-    """Return the new lines. For a run of old ones, it has their first position and their number."""
+    """Return the new lines, with each run of reused old lines replaced by its start index and length."""
     places = {line: at for at, line in reversed(list(enumerate(old)))}
     result: list[str | list[int]] = []
     for line in new:
@@ -106,7 +119,7 @@ def patch(old: Sequence[str], new: Sequence[str]) -> list[str | list[int]]:
 
 
 class Renderings:
-    """The newest rendering of each page that somebody looks at. Of each page, one rendering at a time."""
+    """A cache of the latest rendering of each page. Concurrent requests for a page render it only once."""
 
     def __init__(self, sessions: Sessions) -> None:
         self._sign_ins = _SignIns(sessions)
@@ -116,11 +129,11 @@ class Renderings:
         self.changed_s = 0.0
 
     def changed(self) -> None:
-        """Note that a person has changed something. Their next page must show it."""
+        """Invalidate all cached renderings, so that a user's next page reflects their change."""
         self.changed_s = time.monotonic()
 
     async def get(self, key: str, render: Render) -> Rendered:
-        """Return a rendering that is a moment old."""
+        """Return a recent cached rendering of the page, or render it again."""
         since_s = max(time.monotonic() - _SHARED_S, self.changed_s)
         async with self._turns.setdefault(key, asyncio.Lock()):
             known = self._newest.get(key)
@@ -130,7 +143,7 @@ class Renderings:
             return known
 
     async def stream(self, key: str, first: Rendered, render: Render, token: str) -> AsyncIterator[bytes]:
-        """Yield the whole page, then its changes, and a beat if there are none. Ends with the session of `token`."""
+        """Yield the full page, then an update or a heartbeat for each new rendering, until the session ends."""
         channel = self._channels.get(key)
         if channel is None:
             channel = self._channels[key] = _Channel(lambda: self.get(key, render))
@@ -156,7 +169,10 @@ class Renderings:
 
 
 class _SignIns:
-    """Looks whether the people with open pages are still signed in: one query for all, however slow their pages are."""
+    """A background poller that detects when the sessions of open pages end.
+
+    It checks all sessions in one query, independently of how slowly their pages render.
+    """
 
     def __init__(self, sessions: Sessions) -> None:
         self._sessions = sessions
@@ -165,7 +181,7 @@ class _SignIns:
 
     @contextmanager
     def end_of(self, token: str) -> Iterator[asyncio.Future[None]]:
-        """Yield what is done once this session has ended."""
+        """Yield a future that completes when the session ends."""
         ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._open[ended] = token
         self._work = self._work or asyncio.create_task(self._run())
@@ -178,12 +194,12 @@ class _SignIns:
                 self._work = None
 
     async def _run(self) -> None:
-        while True:  # until nobody looks
+        while True:  # canceled when the last page closes
             await asyncio.sleep(_CHECK_S)
             asked, known = dict(self._open), set[str]()
             try:
                 known = set(await self._sessions.find_all(set(asked.values())))
-            except Exception as error:  # noqa: BLE001  (nobody awaits this task: the pages load again, and show the error)
+            except Exception as error:  # noqa: BLE001  (never awaited; the pages reload and show the error)
                 _log.warning("sessions_not_read", error=str(error))
             for ended, token in asked.items():
                 if token not in known and not ended.done():
@@ -191,7 +207,10 @@ class _SignIns:
 
 
 class _Channel:
-    """Renders one page every few seconds, while any `pages` show it. `next`: the next rendering, None if it is gone."""
+    """A background task that re-renders a page every few seconds while it has viewers.
+
+    `pages` counts the viewers. `next` resolves to the next rendering, or to None if rendering fails.
+    """
 
     def __init__(self, render: Callable[[], Awaitable[Rendered]]) -> None:
         self.pages = 0
@@ -201,15 +220,15 @@ class _Channel:
 
     async def _run(self) -> None:
         took_s = 0.0
-        while True:  # until nobody looks
+        while True:  # canceled when the last page closes
             few = self.pages <= _FEW
             await asyncio.sleep(min(max(_PACE_S, _REST * took_s), _SLOW_PACE_S) if few else _CROWD_PACE_S)
             begun_s = time.monotonic()
             try:
                 now: Rendered | None = await self._render()
             except ShardliftError:
-                now = None  # the task is gone, or the cluster
-            except Exception:  # noqa: BLE001  (nobody awaits this task: the pages load again, and show the error)
+                now = None  # the task or cluster no longer exists
+            except Exception:  # noqa: BLE001  (never awaited; the pages reload and show the error)
                 _log.exception("page_not_rendered")
                 now = None
             took_s = time.monotonic() - begun_s

@@ -1,4 +1,4 @@
-"""Sign in through the company's own provider (OpenID Connect). People keep their names in the audit log."""
+"""Single sign-on with an OpenID Connect provider. Users appear in the audit log under their own names."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ _log = structlog.get_logger(__name__)
 
 
 async def begin(request: Request) -> Response:
-    """Send the browser to the provider. Until it is back, a cookie has what proves that the answer is for it."""
+    """Redirect the browser to the identity provider, storing the state for the callback in a cookie."""
     request.scope["session"] = session = dict[str, Any]()
     provider = await _provider(request)
     scope = _scope(service_of(request).settings, await provider.load_server_metadata())
@@ -41,13 +41,16 @@ async def begin(request: Request) -> Response:
 
 
 def _scope(settings: Settings, metadata: Mapping[str, Any]) -> str:
-    """Return what to ask for. Some providers name groups only then. Others refuse a scope that this client lacks."""
+    """Return the OAuth scopes to request.
+
+    Some providers include groups only with the `groups` scope, while others reject scopes that the client lacks.
+    """
     usual = [*_SCOPES.split(), *(["groups"] if "groups" in (metadata.get("scopes_supported") or ()) else [])]
     return " ".join(dict.fromkeys(["openid", *(settings.oidc_scopes.replace(",", " ").split() or usual)]))
 
 
 async def finish(request: Request) -> Response:
-    """Begin a session for the person whom the provider names."""
+    """Handle the identity provider's callback, and create a session for the authenticated user."""
     from authlib.integrations.base_client import OAuthError  # noqa: PLC0415  (as in `_provider`)
     from joserfc.errors import JoseError  # noqa: PLC0415  (as in `_provider`)
 
@@ -55,7 +58,7 @@ async def finish(request: Request) -> Response:
     try:
         request.scope["session"] = json.loads(base64.urlsafe_b64decode(request.cookies.get(_COOKIE, "")))
         tokens = await provider.authorize_access_token(request)
-        claims = tokens["userinfo"]  # those of the ID token
+        claims = tokens["userinfo"]  # the ID token's claims
     except (OAuthError, JoseError, ValueError, KeyError, TypeError, RecursionError) as error:
         remedy = "start again at /sign-in"
         if request.query_params.get("error") == "invalid_scope":
@@ -72,22 +75,25 @@ async def finish(request: Request) -> Response:
 
 
 async def _userinfo(provider: StarletteOAuth2App, tokens: Mapping[str, Any]) -> Mapping[str, Any]:
-    """Return the claims that a provider may leave out of the ID token (OpenID Connect Core 5.4), or none."""
+    """Fetch the claims that a provider may omit from the ID token (OpenID Connect Core 5.4).
+
+    Returns an empty mapping if they are unavailable.
+    """
     if not (await provider.load_server_metadata()).get("userinfo_endpoint"):
         return {}
     try:
         claims: Mapping[str, Any] = await provider.userinfo(token=tokens)
-    except Exception as error:  # noqa: BLE001  (Authlib chooses its HTTP client, and so the errors)
+    except Exception as error:  # noqa: BLE001  (the exception types depend on Authlib's HTTP client)
         _log.warning("userinfo_not_read", error=str(error), effect="the user has no groups")
         return {}
-    if claims.get("sub") != tokens["userinfo"]["sub"]:  # Core 5.3.2 forbids to use them
+    if claims.get("sub") != tokens["userinfo"]["sub"]:  # Core 5.3.2 forbids using these claims
         _log.warning("userinfo_not_read", error="it refers to a different user", effect="the user has no groups")
         return {}
     return claims
 
 
 def _person(claims: Mapping[str, Any], settings: Settings) -> Person:
-    """Return the person with the role of their groups. Raises ForbiddenError if they may not even look."""
+    """Build a user whose role is based on their groups. Raises ForbiddenError if they have no access."""
     name = str(claims.get("preferred_username") or claims.get("email") or claims["sub"])
     named = claims.get(settings.oidc_groups_claim) or []
     groups = {str(one) for one in named} if isinstance(named, list) else {str(named)}
@@ -105,8 +111,11 @@ def _person(claims: Mapping[str, Any], settings: Settings) -> Person:
 
 
 async def _provider(request: Request) -> StarletteOAuth2App:
-    """Return the client of the provider, which reads its addresses and keys once. Raises UsageError without one."""
-    from authlib.integrations.starlette_client import OAuth  # noqa: PLC0415  (slow to import, and few servers need it)
+    """Return the OIDC client, which loads the provider's endpoints and keys once.
+
+    Raises UsageError if no provider is configured.
+    """
+    from authlib.integrations.starlette_client import OAuth  # noqa: PLC0415  (slow to import, and rarely needed)
 
     settings = service_of(request).settings
     if not settings.oidc_issuer:

@@ -1,4 +1,4 @@
-"""Templates to HTML. Each template is the main part of a page, and sets its `title` and the `icon` of its tab."""
+"""Template rendering. Each template provides a page's main content, and sets its `title` and tab `icon`."""
 
 from __future__ import annotations
 
@@ -24,9 +24,9 @@ from shardlift.text.printed import printable
 from shardlift.text.remedy import get_commands, split_at_commands
 
 ASSETS = {"page.css": "text/css", "page.js": "text/javascript"}
-# All people with the same rights share a rendering, so its forms have no token. `page` and our script put it in.
-_NO_TOKEN = 'name="csrf" value=""'  # noqa: S105 - an empty field, and no secret
-# For a tab: the sign in its title, and colour and shape of its icon.
+# Renderings are shared between users, so their forms have no CSRF token. `page` and page.js insert it.
+_NO_TOKEN = 'name="csrf" value=""'  # noqa: S105 - an empty field, not a secret
+# For each state: the symbol in the tab title, and the color and shape of the tab icon.
 _TABS = {
     State.TROUBLE: (
         "✖",
@@ -44,7 +44,10 @@ _TABS = {
 
 @dataclass(frozen=True, slots=True)
 class Shown:
-    """The main part of a page. `go`: where an open page shall go now. `wall`: it has no bar and no footer."""
+    """The rendered main content of a page.
+
+    `go` is a URL to redirect an open page to. `wall` hides the navigation bar and the footer.
+    """
 
     title: str
     icon: State
@@ -86,7 +89,7 @@ def icon(state: State) -> str:
 
 
 def shown(template: str, **values: Any) -> Shown:
-    """Return the main part of a page."""
+    """Render a template as the main content of a page."""
     made = environment().get_template(template).make_module(values)
     state = State(getattr(made, "icon", State.UNKNOWN))
     title = f"{_TABS[state][0]} {printable(vars(made)['title'])} - Shardlift".strip()
@@ -94,7 +97,7 @@ def shown(template: str, **values: Any) -> Shown:
 
 
 def page(visitor: Visitor | None, part: Shown, *, status: int = 200, live: str = "") -> HTMLResponse:
-    """Return a complete page. `live`: the address of its news."""
+    """Return a response with the complete HTML page. `live` is the URL of its event stream."""
     text = _around(part, visitor=visitor, live=live, style="")
     if visitor is not None:
         text = text.replace(_NO_TOKEN, f'name="csrf" value="{visitor.csrf}"')
@@ -102,7 +105,7 @@ def page(visitor: Visitor | None, part: Shown, *, status: int = 200, live: str =
 
 
 def as_file(part: Shown) -> str:
-    """Return the page as one file that needs no server."""
+    """Render the page as a self-contained HTML file."""
     return _around(part, visitor=None, live="", style=Markup(asset("page.css").decode()))  # noqa: S704  (our own file)
 
 

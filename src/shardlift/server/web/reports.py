@@ -1,4 +1,4 @@
-"""What the page shows of a task or a comparison, and the reports on them that the page and the native API give out."""
+"""Template context and downloadable reports for tasks and comparisons, used by the web UI and native API."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from shardlift.work.checking.earlier_tasks import usual_node_s
 
 @dataclass(frozen=True, slots=True)
 class Report:
-    """`html` needs no server. `name`: for its file, without the ending."""
+    """A self-contained HTML report for a task. `name` is the file name without its extension."""
 
     name: str
     html: str
@@ -38,7 +38,7 @@ class Report:
 async def account(
     service: Service, standing: Standing, task: Task, *, may_act: bool = False, may_rebuild: bool = False
 ) -> dict[str, Any]:
-    """Return the values that the page of a task, its history and its report share."""
+    """Build the template context shared by a task's page, history and report."""
     records, changes = await summaries.records_of(service, task), await changes_of(service.store.database, task.id)
     interruptions = await interruptions_of(service, task)
     guess_s: tuple[float, ...] = ()
@@ -63,7 +63,7 @@ async def account(
 
 
 async def report_of(service: Service, task: Task) -> Report:
-    """Return the report on a task, as it stands now."""
+    """Build a report of the task's current state."""
     standing = await standings.of_cluster(service, await service.cluster(task.cluster_id), task)
     values = await account(service, standing, standing.task or task)
     html = as_file(shown("history.html", **values, report=True))
@@ -71,7 +71,7 @@ async def report_of(service: Service, task: Task) -> Report:
 
 
 def comparison_page(cluster: Cluster, job: Job, examples: Sequence[Example] | None, **more: object) -> Shown:
-    """Return the progress or the verdict of a comparison."""
+    """Render the progress or result of a comparison."""
     operation = operation_of(job, cluster.name)
     values = {"operation": operation, "summary": standing_of(job, operation), "examples": examples, "places": places}
     return shown("comparison.html", cluster=cluster, job=job, **values, **more)

@@ -1,4 +1,4 @@
-"""Pages that wait for a check. A browser gets their beginning at once, with a sign of work, and then the rest."""
+"""Pages that wait for a slow check. Browsers receive a progress indicator first, and then the result."""
 
 from __future__ import annotations
 
@@ -21,8 +21,11 @@ _END = b"</main>"
 async def checking_page(
     visit: Visitor, cluster: Cluster, title: str, form: Form, render: Callable[[], Awaitable[Shown]]
 ) -> Response:
-    """Return the page of `render`. One that has begun cannot tell the status of `form`, so programs wait for all."""
-    if "upgrade-insecure-requests" not in visit.request.headers:  # browsers send it when they open a page
+    """Return the rendered page, streaming a progress indicator first if rendering is slow.
+
+    A streamed response cannot carry the form's HTTP status, so non-browser clients wait for the full page.
+    """
+    if "upgrade-insecure-requests" not in visit.request.headers:  # browsers send this header on navigation
         part = await render()
         return page(visit, part, status=form.status)
     work = asyncio.ensure_future(render())

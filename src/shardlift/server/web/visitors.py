@@ -1,4 +1,4 @@
-"""Who looks at the page: cookies, roles, host names, and the token that each form must return."""
+"""Web UI authentication: session cookies, roles, allowed host names and CSRF tokens."""
 
 from __future__ import annotations
 
@@ -27,30 +27,30 @@ from shardlift.text.remedy import advise
 if TYPE_CHECKING:
     from shardlift.service.service import Service
 
-_FIELDS_MAX = 5000  # a group has one for each cluster
+_FIELDS_MAX = 5000  # a group form has fields for each cluster
 _YEAR_S = 365 * 86_400
 
 
 class PageError(ShardliftError):
-    """An error that only the page has. `status`: of its answer."""
+    """An error specific to the web UI. `status` is the HTTP status of the response."""
 
     status = 403
 
 
 class SignInNeededError(PageError):
-    """Nobody is signed in, so the page asks for a token first."""
+    """Raised when the user is not signed in, to redirect them to the sign-in page."""
 
     code = "sign_in"
     status = 401
 
 
 class ForbiddenError(PageError, NotPermittedError):
-    """The person may not do this, or the request did not come from our page."""
+    """Raised when the user lacks a permission, or the request did not originate from the web UI."""
 
 
 @dataclass(frozen=True, slots=True)
 class Visitor:
-    """A request of the page. `form`: the fields of a POST. `csrf`: what each form must return."""
+    """An authenticated web UI request. `form` holds the POST fields, and `csrf` is the session's CSRF token."""
 
     request: Request
     service: Service
@@ -59,30 +59,30 @@ class Visitor:
     form: Mapping[str, str]
 
     def may(self, right: Right) -> bool:
-        """Return whether the page shall offer what needs this right."""
+        """Return whether the user has the permission, which determines the controls that a page shows."""
         return self.person.level.has(right)
 
     @property
     def token(self) -> str:
-        """Return the secret of the session."""
+        """The session token from the request's cookie."""
         return self.request.cookies[cookie_name(self.request)]
 
     @property
     def acts(self) -> bool:
-        """Return whether the person may do more than look."""
+        """Whether the user has more than read-only access."""
         return self.may(Right.RUN_TASKS)
 
     @property
     def shares(self) -> bool:
-        """Return whether the person may share links. A viewer's key may, but no guest passes a link on."""
+        """Whether the user can create shared links. A read-only key can, but a guest cannot."""
         return self.may(Right.SHARE)
 
     async def cluster(self, ref: str) -> Cluster:
-        """Return a cluster that the person may see. Raises NotFoundError."""
+        """Load a cluster that is visible to the user. Raises NotFoundError."""
         return await self.service.cluster(ref, self.person.project_id)
 
     async def projects(self) -> Mapping[str, str]:
-        """Return the names of the projects by their ids, if the person sees several. Otherwise pages name none."""
+        """Return project names by ID, or an empty mapping unless the user can see several projects."""
         found = {} if self.person.project_id else dict(await self.service.store.projects())
         return found if len(found) > 1 else {}
 
@@ -94,39 +94,42 @@ class Visitor:
 
 
 def cookie_name(request: Request) -> str:
-    """Return the name of our cookie. Browsers send cookies to all ports of a host, and each may have a Shardlift."""
+    """Return the name of the session cookie.
+
+    It includes the port, because browsers send cookies to all ports of a host, and each may run its own Shardlift.
+    """
     return f"shardlift-{request.url.port or request.url.scheme}"
 
 
 def set_cookie(request: Request, answer: Response, token: str, *, lasts: bool = False) -> None:
-    """Let the browser keep the token until it is closed, or longer if the session `lasts`."""
+    """Set the session cookie, which expires when the browser closes unless `lasts` is set."""
     secure, age_s = request.url.scheme == "https", _YEAR_S if lasts else None
     answer.set_cookie(cookie_name(request), token, age_s, httponly=True, samesite="lax", secure=secure, path="/")
 
 
 def local(path: str) -> str:
-    """Return the path if it is one of this server. Others could lead people to a page that looks like ours."""
-    usable = path.startswith("/") and not path.startswith(("//", "/\\")) and path.isprintable()  # browsers skip tabs
+    """Return the path if it is local to this server, or else `/`, to prevent redirects to look-alike sites."""
+    usable = path.startswith("/") and not path.startswith(("//", "/\\")) and path.isprintable()  # browsers strip tabs
     return path if usable else "/"
 
 
 def done(visit: Visitor, there: str) -> Response:
-    """Redirect to this page, which shows what the person has just changed."""
+    """Invalidate cached pages and redirect, so that the user sees the change they just made."""
     visit.request.app.state.renderings.changed()
     return RedirectResponse(there, 303)
 
 
 def require_host(request: Request) -> None:
-    """Raise ForbiddenError for a host name that is not ours.
+    """Raise ForbiddenError if the request's host name is not allowed.
 
-    Otherwise a foreign page could give its own name our address, and read what we answer (DNS rebinding). That works
-    with names only, so any address is fine.
+    This prevents DNS rebinding, in which another site points its own name at this server to read the responses. The
+    attack requires a name, so any IP address is allowed.
     """
     name = request.headers.get("host", "")
     try:
         name = (request.url.hostname or "").lower()
         ipaddress.ip_address(name)
-    except ValueError:  # it is no address, or malformed
+    except ValueError:  # not an IP address, or malformed
         settings = service_of(request).settings
         given = {settings.host.lower(), urlsplit(settings.page_url).hostname or "localhost"}
         if name not in _own_names() | given | settings.names_in("page_hosts"):
@@ -147,7 +150,7 @@ def service_of(request: Request) -> Service:
 
 
 async def visitor(request: Request) -> Visitor:
-    """Return who is signed in. Raises SignInNeededError, or ForbiddenError for a form that is not from our page."""
+    """Return the signed-in visitor. Raises SignInNeededError, or ForbiddenError for an invalid CSRF token."""
     require_host(request)
     service = service_of(request)
     token = request.cookies.get(cookie_name(request), "")
@@ -169,12 +172,12 @@ async def visitor(request: Request) -> Visitor:
 
 
 def csrf_of(token: str) -> str:
-    """Return what each form of this session must return."""
+    """Return the CSRF token that every form in this session must submit."""
     return hashlib.sha256(f"form {token}".encode()).hexdigest()
 
 
 async def read_form(request: Request, *, owner: bool = False) -> dict[str, str]:
-    """Return the fields of a plain form. Of fields with the same name, the last one counts."""
+    """Parse a URL-encoded form body. If a field name is repeated, the last value wins."""
     body = (await read_body(request, owner=owner)).decode("utf-8", "replace")
     try:
         return dict(parse_qsl(body, keep_blank_values=True, max_num_fields=_FIELDS_MAX))

@@ -1,1 +1,1 @@
-"""Request and response models of the native API, by resource. Pydantic validates and serializes with them."""
+"""Pydantic request and response models for the native API, grouped by resource."""

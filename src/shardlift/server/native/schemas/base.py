@@ -1,4 +1,4 @@
-"""Types that all request and response models of the native API share."""
+"""Base classes and field types shared by the native API's request and response models."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from shardlift.server.names import upgrade_type_named
 
 
 def iso_time(at: datetime | None) -> str | None:
-    """ISO 8601 in UTC, to the millisecond: `2023-01-05T02:23:39.120Z`."""
+    """Format a time as ISO 8601 in UTC with milliseconds, such as `2023-01-05T02:23:39.120Z`."""
     return at.astimezone(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z") if at else None
 
 
@@ -25,7 +25,7 @@ Moment = Annotated[datetime, PlainSerializer(iso_time, return_type=str)]
 
 
 class Body(BaseModel):
-    """A request body. Unknown fields are an error."""
+    """Base class for request bodies that reject unknown fields."""
 
     model_config = ConfigDict(extra="forbid")
 
@@ -36,13 +36,16 @@ def read_from(path: str, description: str, **options: Any) -> Any:
 
 
 class Document(BaseModel):
-    """JSON that pydantic makes from our frozen data: each field is the attribute of the same name, or of its alias."""
+    """Base class for responses. Each field is read from the domain object's attribute of that name or alias."""
 
     model_config = ConfigDict(from_attributes=True, json_schema_serialization_defaults_required=True, defer_build=True)
 
 
 def _read_release(value: object) -> object:
-    """Leave what can be the name of an image to the catalogue, which prefers such a name to a release."""
+    """Normalize an image reference.
+
+    A value that could be an image name is left for the catalog to resolve, which prefers names to releases.
+    """
     if not isinstance(value, str):
         return value
     for text in (short(value), release(value)):
@@ -51,9 +54,9 @@ def _read_release(value: object) -> object:
     raise WrongValueError(f"{short(value)!r} is not a release", "write it as 3.4, opensearch:3.4.0 or latest")
 
 
-# An image as people name it: `OpenSearch 3.4.0`, a display name or an id.
+# An image as users specify it: `OpenSearch 3.4.0`, a display name or an ID.
 ImageRef = Annotated[str, BeforeValidator(_read_release), Field(pattern=IMAGE_REF)]
-# Text of what is no text in our data, such as a version. A count of what our data lists.
+# `Text` converts a value such as a version to a string. `Count` converts a collection to its length.
 UpgradeType = Annotated[Literal["same", "cross", "cross-engine", "crossEngine"], BeforeValidator(upgrade_type_named)]
 Text = Annotated[str, BeforeValidator(str)]
 Count = Annotated[int, BeforeValidator(len)]

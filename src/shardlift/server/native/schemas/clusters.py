@@ -29,7 +29,7 @@ class NodeDocument(Document):
 
     @classmethod
     def of(cls, node: Node, states: Mapping[str, NodeState] | None) -> Self:
-        """Return the node with its state, if that is known."""
+        """Build the document for a node, including its live state if known."""
         made, state = cls.model_validate(node), (states or {}).get(node.name)
         if state is not None:
             made.version, made.pid, made.answers = state.version, state.pid, state.answers
@@ -97,7 +97,10 @@ class ClusterDocument(Document):
     def of(
         cls, cluster: Cluster, states: Mapping[str, NodeState] | None = None, spares: Sequence[Node] | None = None
     ) -> Self:
-        """Return the cluster. Without `states`, each node's version, process and answer are null; so is `spares`."""
+        """Build the document for a cluster.
+
+        Without `states`, each node's `version`, `pid` and `answers` are null. `spares` is also null unless given.
+        """
         made = cls.model_validate(cluster)
         made.nodes = [NodeDocument.of(node, states) for node in cluster.nodes]
         made.spares = None if spares is None else [NodeDocument.of(node, states) for node in spares]

@@ -19,7 +19,7 @@ from shardlift.service.tasks.policies import policy_of
 
 
 def _read_gates(value: object) -> object:
-    """Read limits with their units, such as `85%`, and refuse impossible ones. Raises UsageError."""
+    """Parse gate limits with units, such as `85%`. Raises UsageError for an invalid limit."""
     if not isinstance(value, dict) or not value:
         return value
     gates = policy_of(False, value, ()).gates
@@ -44,9 +44,12 @@ CheckedGates = Annotated[GatesBody, BeforeValidator(_read_gates)]
 
 
 def given_gates(body: GatesBody | None) -> dict[str, object]:
-    """Return only the given fields: an empty object removes all gates, and one without limits is an error."""
+    """Return only the gate fields that the request set.
+
+    An empty object removes all gates, whereas one that has options but no limits is an error.
+    """
     given = {} if body is None else body.model_dump(exclude_unset=True, exclude_none=True)
-    # The body has read these limits. Without its sign, 0.5% would now look like a mistake for 50.
+    # These limits are already parsed. Restore the percent sign, or 0.5% would be taken for a mistyped 50.
     return {name: f"{limit}%" if name.endswith("_percent") else limit for name, limit in given.items()}
 
 
@@ -131,7 +134,7 @@ class RuleOptionsBody(BaseModel):
     )
 
     def build_request(self, cluster_id: str) -> UpgradeRequest:
-        """Return a request with each field that has the same name there, except the policy."""
+        """Build an `UpgradeRequest` from the fields with matching names, except the policy."""
         names = type(self).model_fields.keys() & {option.name for option in fields(UpgradeRequest)} - {"policy"}
         values = self.model_dump(include=names)
         if upgrade_type := values.get("upgrade_type"):
@@ -163,7 +166,7 @@ class UpgradeBody(RuleOptionsBody):
         return self
 
     def annotate(self, response: Response) -> Response:
-        """Return the response, with the names of the fields that were ignored."""
+        """Add the names of the ignored request fields to the response, and return it."""
         response.ignored_fields = sorted(self._list_ignored())
         return response
 

@@ -37,7 +37,10 @@ def _gates(gates: Gates | None) -> dict[str, object] | None:
 
 
 def _node_status(rows: Sequence[StepRow]) -> StepStatus:
-    """WAITING until its first sub-step begins, RUNNING until its last one ends, FAILED where one has failed."""
+    """Derive a node's status from its sub-steps.
+
+    The node is WAITING until the first one starts, RUNNING until the last one ends, and FAILED if any has failed.
+    """
     found = {row.status for row in rows}
     if StepStatus.FAILED in found:
         return StepStatus.FAILED
@@ -161,7 +164,7 @@ class TaskHead(Document):
 
     @classmethod
     def of(cls, task: Task, now: datetime) -> Self:
-        """Return the task with the ETA that it has at `now`."""
+        """Build the document for a task, with its ETA as of `now`."""
         made, left = cls.model_validate(task), eta(task, now)
         made.phase, made.away_nodes = str(phase_of(task)), {name: str(why) for name, why in away_nodes(task).items()}
         if left is not None:
@@ -192,7 +195,7 @@ class TaskDocument(TaskHead):
 
     @classmethod
     def since(cls, task: Task, revision: int, now: datetime) -> Self:
-        """Return the task with only the sub-steps that have changed after this revision."""
+        """Build the document for a task, with only the sub-steps that changed after the given revision."""
         made = cls.model_validate(replace(task, steps=tuple(row for row in task.steps if row.revision > revision)))
         return made.model_copy(update=dict(TaskHead.of(task, now)))
 
@@ -212,7 +215,7 @@ class ListedTask(TaskDocument):
 
     @classmethod
     def on_path(cls, task: Task, paths: Sequence[UpgradePath], now: datetime) -> Self:
-        """Return the task with its place on the path that it belongs to."""
+        """Build the document for a task, including its position on an upgrade path, if any."""
         made = cls.of(task, now)
         for path in paths:
             if number := path.number_of(task.id):
@@ -232,7 +235,7 @@ class TaskNodeDocument(Document):
 
     @classmethod
     def all_of(cls, task: Task, names: Sequence[str]) -> list[Self]:
-        """Return these nodes of the task, each with the state that its 13 sub-steps add up to."""
+        """Build a document for each named node of the task, with the combined status of its 13 sub-steps."""
         rows = {name: task.steps_of(name) for name in names}
         batch_of = {node.name: number for number, batch in enumerate(task.plan.batches, 1) for node in batch}
         return [
@@ -290,13 +293,13 @@ class UpgradePathDocument(Document):
 
     @classmethod
     def of(cls, upgrade_path: UpgradePath, images: Mapping[str, Image], task: Task | None) -> Self:
-        """Return the upgrade path. `images`: by id; `task`: that of the newest hop."""
+        """Build the document for an upgrade path. `images` is keyed by ID, and `task` belongs to the latest hop."""
         made = cls.model_validate(upgrade_path)
         for number, hop in enumerate(made.hops, 1):
             image = images.get(hop.image_id) or plain_release(hop.image_id)
             hop.to = image.reference if image else None
             if hop.task_id is not None:
-                # A hop begins only once all hops before it are SUCCESS.
+                # A hop starts only after all earlier hops have succeeded.
                 ended = number < upgrade_path.begun or upgrade_path.status is UpgradePathStatus.SUCCESS
                 hop.status = "SUCCESS" if ended or task is None else str(task.status)
         return made

@@ -1,4 +1,4 @@
-"""The routes of the page. Each answer is complete HTML, and each button is a plain form."""
+"""Web UI routes. Every response is a complete HTML page, and every button submits a plain form."""
 
 from collections.abc import Awaitable, Callable
 from functools import wraps
@@ -49,7 +49,7 @@ PARTS = tuple(
 
 
 def _permitted(route: Callable[..., Awaitable[Response]]) -> Callable[..., Awaitable[Response]]:
-    """Return the route for those who may send the request that it `serves`. Each refusal is a page."""
+    """Wrap a route to enforce its declared permission, and to show any denial as an error page."""
 
     @wraps(route)
     async def permitted(**values: object) -> Response:
@@ -63,7 +63,7 @@ def _permitted(route: Callable[..., Awaitable[Response]]) -> Callable[..., Await
 
 
 def joined(*parts: APIRouter) -> APIRouter:
-    """Return one router with the routes of these, each only for those who may use it."""
+    """Merge several routers into one, adding a permission check to each route."""
     whole = APIRouter(include_in_schema=False, default_response_class=HTMLResponse)
     for one in (route for part in parts for route in part.routes):
         assert isinstance(one, APIRoute)

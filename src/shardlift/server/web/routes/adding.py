@@ -1,4 +1,4 @@
-"""The first visit, and each further cluster: a check by its URL, its adoption, or a simulated one to try."""
+"""Web UI routes for adding a cluster: checking it by URL, adopting it, or creating a simulated one."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ _FIELDS = (
 )  # fmt: skip
 _SECRETS = ("password", "token", "client_cert", "sudo_password")
 _DRAFT_S = 900.0
-# Six nodes in about three minutes.
+# Upgrades six nodes in about three minutes.
 _TRIAL = Simulation(data_bytes=2**30, indices=6, speed=0.5)
 _TRIAL_IMAGE, _TRIAL_NODES = "opensearch:2.19.4", 6
 
@@ -63,12 +63,15 @@ def first_visit(visit: Visitor, form: Form | None = None, **more: Any) -> HTMLRe
 @router.get("/add")
 @serves(Right.SEE)
 async def ask_for_cluster(visit: Visit, cluster: str = "") -> HTMLResponse:
-    """Show the form. With a `cluster`, it has all of it but the secrets, for a new login."""
+    """Show the form for adding a cluster.
+
+    With `cluster`, everything but the secrets is prefilled, so that the user can enter new credentials.
+    """
     if not cluster or not visit.may(Right.ADOPT):
         return first_visit(visit)
     known = await visit.cluster(cluster)
     values = {"name": known.name, "project": known.project_id}
-    with suppress(ShardliftError):  # a login that is lost is a reason to come here
+    with suppress(ShardliftError):  # the user may be here because the credentials are lost
         access = visit.service.adoption.without_secrets(known)
         values |= {"url": access.urls[0], "ca": access.ca_pem or "", "fingerprint": access.fingerprint or ""}
         if access.compose is not None:
@@ -79,7 +82,10 @@ async def ask_for_cluster(visit: Visit, cluster: str = "") -> HTMLResponse:
 
 
 def _form(visit: Visitor) -> Form:
-    """Return the form. No page has its secrets: between a check and the adoption, this server remembers them."""
+    """Return the submitted form, with secrets restored from the session's draft.
+
+    Secrets are never sent back to the browser, so the server keeps them between the check and the adoption.
+    """
     drafts = cast("Cache[str, dict[str, str]]", visit.request.app.state.drafts)
     kept = drafts.get(visit.csrf) or {}
     same = all(kept.get(name) == visit.form.get(name) for name in ("url", "user", "compose", "docker_host"))
@@ -92,7 +98,7 @@ def _form(visit: Visitor) -> Form:
 
 
 def _access(form: Form) -> Access:
-    """Return how to reach the cluster. Raises UsageError that names the field."""
+    """Build the cluster's connection settings from the form. Raises UsageError with the invalid field."""
     if "@" in form["url"]:
         raise UsageError(
             "the URL contains credentials", field="url", remedy="enter the username and password in their own fields"
@@ -133,7 +139,7 @@ def _parsed(form: Form, name: str, parse: Callable[[str], T]) -> T | None:
 @router.post("/add/checks")
 @serves(check_existing)
 async def check_by_url(visit: Visit) -> HTMLResponse:
-    """Say whether the cluster can go to its newest release. This only reads, and stores nothing."""
+    """Check whether the cluster can be upgraded to the latest release, without changing or storing anything."""
     from shardlift.engine.rest import enter  # noqa: PLC0415  (slow to import)
 
     form, service = _form(visit), visit.service
@@ -192,7 +198,7 @@ async def adopt(visit: Visit) -> Response:
 
 
 async def _project(visit: Visitor) -> str:
-    """Return the person's project, else that of the cluster that the form adds again, else the default one."""
+    """Return the user's project, else the project of the cluster being re-added, else the default project."""
     if visit.person.project_id:
         return visit.person.project_id
     again = visit.form.get("project")
@@ -202,7 +208,7 @@ async def _project(visit: Visitor) -> str:
 @router.post("/simulation")
 @serves(Service.begin_create)
 async def begin_simulation(visit: Visit) -> Response:
-    """Create a simulated cluster, and lead to the plan of its upgrade."""
+    """Create a simulated cluster and redirect to its upgrade plan."""
     service, project_id = visit.service, await _project(visit)
     taken = {one.name for one in (await service.clusters(project_id)).items}
     name = next(one for at in itertools.count(1) if (one := f"trial-{at}".removesuffix("-1")) not in taken)

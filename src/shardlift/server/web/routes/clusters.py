@@ -1,4 +1,4 @@
-"""One cluster: its page, small repairs, its upgrade path, snapshots, old indices, and its removal."""
+"""Web UI routes for one cluster: status, repairs, upgrade path, snapshots, index rebuilds and removal."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ from shardlift.work.snapshots import Snapshots
 router = APIRouter()
 
 _TASKS_SHOWN = 10
-_RESTORES_SHOWN = 3  # of the finished ones
+_RESTORES_SHOWN = 3  # limit for finished restores
 _RESTORABLE = (SnapshotState.SUCCESS, SnapshotState.PARTIAL)
 _JOIN_S, _JOIN_PAUSE_S = 300.0, 1.0
 
@@ -58,7 +58,7 @@ async def show_cluster(visit: Visit, name: str) -> Response:
             service, standing, saved, may_act=visit.acts, may_rebuild=visit.may(Right.REBUILD_INDICES)
         )
         if (task := get_active_task(standing)) is not None:
-            # That page has what a person needs to decide.
+            # The task page has the details that the operator needs to decide.
             links.append(Button(f"Open the {NOUNS[task.kind]}", f"/tasks/{task.id}", main=visit.acts))
             summary, values["choices"] = replace(summary, actions=(), steps=(), log=(), commands=(), error=""), ()
         tasks = (await service.tasks(cluster.id, limit=_TASKS_SHOWN)).items
@@ -83,7 +83,7 @@ async def show_cluster(visit: Visit, name: str) -> Response:
 @router.post("/clusters/{name}/start")
 @serves(Repairs.start_nodes)
 async def start_nodes(visit: Visit, name: str, node: str = "") -> Response:
-    """Start this node, or all that do not run, and wait until they are in the cluster."""
+    """Start the given node, or all stopped nodes, and wait for them to join the cluster."""
     cluster, service = await visit.cluster(name), visit.service
     names = [node] if node else [one.name for one in cluster.nodes]
     await service.repairs.start_nodes(cluster, names)
@@ -132,7 +132,7 @@ async def act_on_path(visit: Visit, name: str, action: str) -> Response:
     except UsageError as error:
         form.refuse(visit, error, "confirm")
         return choices_page(visit, await standings.of_cluster(visit.service, cluster), form, here, action)
-    if action == "rebuild":  # also the record of a refusal names the request
+    if action == "rebuild":  # set the action first, so that a denial is audited with it too
         note("route.reindex", project_id=cluster.project_id, cluster_id=cluster.id)
     await changes[action](cluster)
     return done(visit, here)
@@ -156,7 +156,7 @@ async def _snapshots(
         except ShardliftError as error:
             return found, (), error.message
 
-    key = "snapshots", cluster.id, visit.request.app.state.renderings.changed_s  # a new one appears at once
+    key = "snapshots", cluster.id, visit.request.app.state.renderings.changed_s  # show new snapshots immediately
     asked = await visit.service.monitor.kept(key, ask, FRESH_S)
     found, standing, problem = asked or ((), (), "Querying the cluster")
     others = (await visit.service.clusters(cluster.project_id)).items
@@ -205,7 +205,7 @@ async def restore_snapshot(visit: Visit, name: str) -> Response:
     except ShardliftError as error:
         form.refuse(visit, error, "snapshot", "rename", indices="chosen", cluster="into")
         return page(visit, await _snapshots(visit, cluster, Form({}), form), status=form.status)
-    if any(restore_notes(asdict(begun.report))):  # nothing stores them, so a redirect would lose them
+    if any(restore_notes(asdict(begun.report))):  # the notes are not stored, so a redirect would lose them
         return page(visit, await _snapshots(visit, begun.target, Form({}), report=begun.report))
     return done(visit, f"/clusters/{begun.target.id}/snapshots")
 
@@ -229,11 +229,11 @@ async def plan_rebuilds(visit: Visit, name: str, image: str = "") -> HTMLRespons
 
 
 @router.post("/clusters/{name}/rebuild")
-@serves(Right.OPEN_PAGE)  # operators see the form; the service refuses them
+@serves(Right.OPEN_PAGE)  # operators can see the form, but the service denies them
 async def rebuild(visit: Visit, name: str, image: str = "") -> Response:
     cluster, then = await visit.cluster(name), urlencode({"image": image})
     target = visit.service.backend.target(cluster, image)
-    # Also the record of a refusal names the request.
+    # Set the action first, so that a denial is audited with it too.
     note("cluster.reindex", project_id=cluster.project_id, cluster_id=cluster.id, subject=target.reference)
     operation = await visit.service.rebuilder.begin(cluster, target)
     here = f"/clusters/{cluster.id}"
@@ -260,7 +260,7 @@ async def _removal(visit: Visitor, cluster: Cluster, form: Form) -> HTMLResponse
 
 
 @router.post("/clusters/{name}/remove")
-@serves(Right.SEE)  # the cluster decides which request it is
+@serves(Right.SEE)  # the required permission depends on the cluster type
 async def remove(visit: Visit, name: str) -> Response:
     cluster, form = await visit.cluster(name), Form(visit.form)
     require(right_to_remove(cluster))

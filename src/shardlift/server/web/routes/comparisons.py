@@ -1,4 +1,4 @@
-"""A comparison: its form, its progress and its verdict. No page has values of documents or queries."""
+"""Web UI routes for starting and viewing comparisons. No page shows document or query values."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The files of the page, and signing in and out."""
+"""Web UI routes for signing in and out, and for static assets."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ async def ask_to_sign_in(request: Request, next: str = "/") -> HTMLResponse:  # 
 
 
 def _sign_in_page(request: Request, there: str, problem: str = "", status: int = 200) -> HTMLResponse:
-    """Return the form. Nobody has a session yet, so a cookie of its own has the token that the form must return."""
+    """Render the sign-in form. There is no session yet, so its CSRF token is stored in a separate cookie."""
     known = bool(service_of(request).settings.oidc_issuer)
     proof = _proof(request) or secrets.token_hex(32)
     part = shown("sign_in.html", next=local(there), problem=problem, provider=known, proof=proof)
@@ -79,12 +79,12 @@ def _proof(request: Request) -> str:
 @router.post("/sign-in")
 @serves(Right.SIGN_IN)
 async def sign_in(request: Request) -> Response:
-    """Sign in with the token of an access key. The session ends with the key."""
+    """Sign in with an access key's token. The session is valid only as long as the key."""
     require_host(request)
     service, form, proof = service_of(request), await read_form(request), _proof(request)
     there = local(form.get("next", ""))
     ours = proof and secrets.compare_digest(form.get("proof", "").encode(), proof.encode())
-    if not ours and "origin" in request.headers:  # each browser sends it with a form, and a script does not
+    if not ours and "origin" in request.headers:  # browsers always send Origin with a form; scripts do not
         return _sign_in_page(
             request, there, "This form has expired, or came from a different site. Paste the token here.", 403
         )
@@ -108,14 +108,17 @@ async def sign_in(request: Request) -> Response:
 
 
 async def _present(request: Request) -> Visitor | None:
-    """Return who is signed in with this browser."""
+    """Return the visitor who is already signed in with this browser, or None."""
     token = request.cookies.get(cookie_name(request), "")
     person = await service_of(request).sessions.find(token) if token else None
     return None if person is None else Visitor(request, service_of(request), person, csrf_of(token), {})
 
 
 def _must_ask(present: Person, coming: Person) -> bool:
-    """Return whether the browser would become somebody else, or a guest. Any site can lead it to a link."""
+    """Return whether signing in would switch to a different user or downgrade the user to a guest.
+
+    This requires confirmation, because any site can send a browser to a sign-in link.
+    """
     other = coming.maker != present.maker and coming.role is not Role.OWNER
     return other or (coming.is_guest and not present.is_guest)
 
@@ -123,7 +126,7 @@ def _must_ask(present: Person, coming: Person) -> bool:
 @router.get("/enter/{link}")
 @serves(Sessions.open)
 async def enter(request: Request, link: str, next: str = "/") -> Response:  # noqa: A002
-    """Sign in by a link of `shardlift open`, or by a shared one. It asks before it replaces another sign-in."""
+    """Sign in with a shared link or one from `shardlift open`, prompting before switching users."""
     require_host(request)
     present, coming = await _present(request), await service_of(request).sessions.behind(link)
     if present is not None and coming is not None and _must_ask(present.person, coming):

@@ -1,6 +1,6 @@
-"""Many clusters at once: one check for all of them, their upgrades one after the other, and how far these are.
+"""Web UI routes for checking several clusters together, upgrading them in sequence, and tracking progress.
 
-A group has the id of its check, so one address shows both.
+A group reuses the ID of its check, so one URL shows both.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ async def _ticked(visit: Visitor) -> list[Cluster]:
 
 
 def _in_order(clusters: Sequence[Cluster], form: Form) -> list[Cluster]:
-    """Return the clusters by the numbers that the form gives them. Raises UsageError unless these say one order."""
+    """Sort clusters by their positions in the form. Raises UsageError for invalid or duplicate positions."""
     if not any(name.startswith(_PLACE) for name in form.values):
         return list(clusters)
     places: dict[int, Cluster] = {}
@@ -127,7 +127,7 @@ async def show_group(visit: Visit, operation_id: str) -> Response:
 @router.post("/groups/{operation_id}")
 @serves(Upgrades.queue)
 async def begin_group(visit: Visit, operation_id: str) -> Response:
-    """Let the ticked clusters begin one after the other."""
+    """Queue the upgrades of the selected clusters to run in sequence."""
     if await _has_begun(visit, operation_id):
         raise UsageError("this group has already started", remedy="go back and reload the page to see its progress")
     result, form = _result(visit, operation_id), Form(visit.form)

@@ -1,6 +1,6 @@
-"""Work that takes longer than a person should wait for a page. Its page says what happens, and then leads on.
+"""Progress pages for work that takes too long for a single page load. They redirect on success.
 
-Like an operation, a job lives in the server that has begun it.
+Like an operation, a job exists only in the server process that started it.
 """
 
 from __future__ import annotations
@@ -29,7 +29,12 @@ _QUICK_S = 2.0
 
 @dataclass(frozen=True, slots=True)
 class Job:
-    """`back`: the page with its form. `then`: returns the page for its success. `result`: what that page needs."""
+    """A background operation that has a progress page.
+
+    `back`: the URL of the form that started it.
+    `then`: returns the URL to redirect to on success.
+    `result`: data for the page at that URL.
+    """
 
     title: str
     back: str
@@ -40,14 +45,17 @@ class Job:
 
 
 async def follow(visit: Visitor, operation: Operation, job: Job) -> Response:
-    """Lead to the page of the job, or at once to its result."""
+    """Register a job and redirect to its progress page, or straight to its result if it succeeds quickly."""
     _jobs(visit).put(operation.id, replace(job, project_id=visit.person.project_id))
     operation = await visit.service.operations.show_own(operation.id, _QUICK_S)
     return done(visit, job.then(operation) if operation.status is OperationStatus.SUCCESS else f"/jobs/{operation.id}")
 
 
 async def start_task(visit: Visitor, cluster: Cluster, back: str, start: Callable[[], Awaitable[Task]]) -> Response:
-    """Start a task, and lead to its page. Over SSH, the hosts first get the release and rehearse it: that is a job."""
+    """Start a task and redirect to its page.
+
+    Over SSH, this runs as a job, because the hosts first download the release and run the rehearsal.
+    """
     service, started = visit.service, list[Task]()
     if not service.backend.hosts(cluster).inspects:
         return done(visit, f"/tasks/{(await start()).id}")
@@ -55,7 +63,7 @@ async def start_task(visit: Visitor, cluster: Cluster, back: str, start: Callabl
     async def work(progress: Progress) -> None:
         progress.stage("Preparing the hosts. No node stops until all of them are ready")
         started.append(await start())
-        if (act := current_act()) is not None:  # the request had its answer before there was a task
+        if (act := current_act()) is not None:  # the response was sent before the task existed
             await service.audit.record(act, ACCEPTED)
 
     note("hosts.prepare", project_id=cluster.project_id, cluster_id=cluster.id)
@@ -64,7 +72,7 @@ async def start_task(visit: Visitor, cluster: Cluster, back: str, start: Callabl
 
 
 def job_of(visit: Visitor, operation_id: str) -> Job:
-    """Return a job that the person may see. Raises NotFoundError."""
+    """Return a job by operation ID. Raises NotFoundError if it is missing or not visible to the user."""
     job = _jobs(visit).get(operation_id)
     if job is None or visit.person.project_id not in {None, job.project_id}:
         raise NotFoundError(

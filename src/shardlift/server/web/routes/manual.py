@@ -1,4 +1,4 @@
-"""The help page, and the manual of this version."""
+"""Web UI routes for the help page and the bundled manual."""
 
 from __future__ import annotations
 
@@ -33,21 +33,21 @@ async def show_help(visit: Visit) -> HTMLResponse:
 @router.get("/help/{name:path}")
 @serves(Right.SEE)
 async def show_manual_page(visit: Visit, name: str) -> HTMLResponse:
-    """The name is only a key of `pages`, and never part of a path."""
+    """Render a page of the manual. The name is only a lookup key, and is never used in a file path."""
     known = _read_pages()
     text = remove_comments(find(known, name.partition("#")[0]))
     tokens = _MARKDOWN.parse(text)
     for at, token in enumerate(tokens):
         if token.type == "heading_open":
             token.attrSet("id", anchor(tokens[at + 1].content))
-        token.attrs.pop("style", None)  # the content security policy forbids a column's alignment
+        token.attrs.pop("style", None)  # the CSP forbids inline styles, such as column alignment
         token.children = token.children and list(_adapt_links(token.children, name, list(known)))
     body = Markup(_MARKDOWN.renderer.render(tokens, _MARKDOWN.options, {}))  # noqa: S704 - the renderer escapes HTML
     return page(visit, shown("manual.html", heading=headings(text)[0][2], body=body))
 
 
 def _adapt_links(tokens: Sequence[Token], name: str, names: Sequence[str]) -> Iterator[Token]:
-    """Point links at the pages of the web UI. Images and links to other files are reduced to their text."""
+    """Rewrite manual links to web UI URLs. Images and links to other files are reduced to their text."""
     is_kept = True
     for token in tokens:
         if token.type == "link_open":

@@ -1,4 +1,4 @@
-"""Restarts, replacements and changes of zones: each has a form, a check, and then its start."""
+"""Web UI routes for restarts, node replacements and zone changes. Each has a form, a check and a start."""
 
 from __future__ import annotations
 
@@ -53,12 +53,15 @@ def _request(visit: Visitor, cluster: Cluster, kind: Kind, form: Form) -> Move:
 
 
 def _chosen(form: Form) -> str:
-    """Return all choices as one text. A start must have those of the plan that the person has seen."""
+    """Join the form's values into one string, used to verify that a task matches the plan that the user saw."""
     return "|".join(form[name] for name in _FIELDS)
 
 
 def _seal(visit: Visitor, form: Form) -> str:
-    """Return the proof that this session has sent these choices. A link from elsewhere must not make us ask a host."""
+    """Return an HMAC that proves this session submitted the form's values.
+
+    It prevents a link on another site from making the server contact a host.
+    """
     return hmac.digest(visit.csrf.encode(), _chosen(form).encode(), "sha256")[:16].hex()
 
 
@@ -89,7 +92,7 @@ async def _shown(visit: Visitor, cluster: Cluster, kind: Kind, form: Form, *, ch
 @router.get("/clusters/{name}/nodes/{kind}")
 @serves(Right.OPEN_PAGE)
 async def ask_for_work(visit: Visit, name: str, kind: Kind, seal: str = "") -> Response:
-    """Show the form, and after its check also the plan. So a browser can go back to the plan."""
+    """Show the form, and the plan once it has been checked. Using GET lets the back button return to the plan."""
     cluster, form = await visit.cluster(name), Form(visit.request.query_params)
     check = hmac.compare_digest(seal.encode(), _seal(visit, form).encode())
     title = f"Plan for {cluster.name}" if check else cluster.name
@@ -119,7 +122,7 @@ async def begin_work(visit: Visit, name: str, kind: Kind) -> Response:
     cluster, form = await visit.cluster(name), Form(visit.form)
     try:
         request = _request(visit, cluster, kind, form)
-        permit_values(visit.service.spare_hosts, cluster, request)  # the start may come after our answer
+        permit_values(visit.service.spare_hosts, cluster, request)  # the task may start after the response
         if form.values.get("planned") != _chosen(form):
             raise UsageError("your choices no longer match the plan", remedy="review the new plan, then start")
         back = f"/clusters/{cluster.id}/nodes/{kind}"

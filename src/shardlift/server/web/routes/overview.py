@@ -1,4 +1,4 @@
-"""All clusters as a list, and on a wall."""
+"""Web UI routes for the cluster list and the wall display."""
 
 from __future__ import annotations
 
@@ -65,7 +65,10 @@ async def show_wall_of_task(visit: Visit, task_id: str) -> Response:
 
 
 async def _wall(visit: Visitor, task: Task | None) -> Shown:
-    """Return the wall of this task. Without one, that of the most urgent task, unless other trouble comes first."""
+    """Render the wall display for a task.
+
+    By default, show the most urgent task, or the overview if a cluster without a task has a more urgent problem.
+    """
     service, projects = visit.service, await visit.projects()
     view = overview(await standings.of_all(service, visit.person.project_id), {"group": "none"}, may_act=False)
     troubled = [row for row in view.rows if row.standing.state is State.TROUBLE]

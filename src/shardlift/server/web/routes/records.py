@@ -1,4 +1,4 @@
-"""The audit log, the releases and their files, and the help."""
+"""Web UI routes for the audit log, and for releases and their files."""
 
 from __future__ import annotations
 

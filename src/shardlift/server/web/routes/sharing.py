@@ -1,4 +1,4 @@
-"""Links for people who may only look: making, listing and ending them."""
+"""Web UI routes for creating, listing and revoking read-only shared links."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ async def show_shared(visit: Visit) -> HTMLResponse:
 @router.post("/share")
 @serves(Sessions.link)
 async def share(visit: Visit, next: str = "/") -> HTMLResponse:  # noqa: A002  (the name in the URL)
-    """Show two new links: one to this page, and one for a wall."""
+    """Create and show two shared links: one to the current page, and one for a wall display."""
     there, base = local(next), page_address(visit.request)[0]
     wall = f"{there}/wall" if there.startswith("/tasks/") else "/wall"
     made = []

@@ -1,4 +1,4 @@
-"""One task: its page, its nodes, its history and report, and what people can do about it."""
+"""Web UI routes for one task: its status, nodes, history, report and operator actions."""
 
 from __future__ import annotations
 
@@ -41,14 +41,14 @@ from shardlift.watching.monitor import FRESH_S
 
 router = APIRouter()
 
-_NEXT_MAX = 20  # so many clusters does the page of a task ask, to offer the next one
-_TURN_S = 5.0  # a canary that waits looks for its answer every two seconds
+_NEXT_MAX = 20  # maximum number of clusters to query when suggesting the next upgrade
+_TURN_S = 5.0  # a waiting canary polls for the decision every two seconds
 _PLAIN = {"approve", "reject", "pause", "resume", "retry", "abort"}
 _CHANGES = {"remove_gates": PolicyChange(gates={}), "remove_windows": PolicyChange(windows=[])}
 
 
 async def work_values(service: Service, standing: Standing) -> dict[str, Any]:
-    """Return what the main card needs besides its summary: the choices, and the hops of a path."""
+    """Build the status card's template context, apart from the summary: actions and upgrade path hops."""
     hops = standing.path.hops if standing.path is not None and len(standing.path.hops) > 1 else ()
     return {
         "standing": standing,
@@ -66,7 +66,7 @@ async def _standing(visit: Visitor, task_id: str) -> tuple[Standing, Task]:
 
 
 async def _values(visit: Visitor, task_id: str, *, may_act: bool) -> dict[str, Any]:
-    """Return what the page of a task and its history share."""
+    """Build the template context shared by the task page and the history page."""
     service = visit.service
     standing, task = await _standing(visit, task_id)
     may_rebuild = may_act and visit.may(Right.REBUILD_INDICES)
@@ -77,7 +77,7 @@ async def _values(visit: Visitor, task_id: str, *, may_act: bool) -> dict[str, A
 @live_route(router, "/tasks/{task_id}")
 @serves(Right.SEE)
 async def show_task(visit: Visit, task_id: str, fails: str = "") -> Response:
-    """Show the task. `fails`: the simulated node that the person has just let fail."""
+    """Show the task page. `fails` is the simulated node into which the user has just injected a failure."""
 
     async def render() -> Shown:
         values = await _values(visit, task_id, may_act=visit.acts)
@@ -93,7 +93,7 @@ async def show_task(visit: Visit, task_id: str, fails: str = "") -> Response:
 
 
 async def _next_links(visit: Visitor, standing: Standing) -> list[Button]:
-    """Return the links of an ended task: to its report, and to what follows it."""
+    """Return the links for a finished task: its report and the suggested next step."""
     task, path, target = standing.task, standing.path, standing.target
     assert task is not None, "it has ended"
     buttons = [Button("Download the report", f"/tasks/{task.id}/report")]
@@ -126,7 +126,7 @@ async def _next_links(visit: Visitor, standing: Standing) -> list[Button]:
 
 
 async def _approval(visit: Visitor, standing: Standing) -> dict[str, Any]:
-    """Return what a person can judge the first node by."""
+    """Collect the metrics and log lines that an operator needs to approve or reject the canary."""
     service, cluster, task = visit.service, standing.cluster, standing.task
     assert task is not None, "it waits"
     node = cluster.node(next(one.name for one in task.plan.nodes if one.canary))
@@ -159,7 +159,7 @@ async def download_report(visit: Visit, task_id: str) -> HTMLResponse:
 @router.get("/tasks/{task_id}/nodes/{number}")
 @serves(Right.SEE)
 async def show_node(visit: Visit, task_id: str, number: int) -> HTMLResponse:
-    """Show the sub-steps of the node with this number in the plan, and to operators the end of its log."""
+    """Show the sub-steps of the node at this position in the plan. Operators also see the tail of its log."""
     standing, task = await _standing(visit, task_id)
     if not 1 <= number <= len(task.total):
         raise NotFoundError(f"this task has no node {number}", remedy=f"choose 1 to {len(task.total)}")
@@ -173,14 +173,17 @@ async def show_node(visit: Visit, task_id: str, number: int) -> HTMLResponse:
 @router.get("/tasks/{task_id}/more")
 @serves(Right.OPEN_PAGE)
 async def show_choices(visit: Visit, task_id: str) -> HTMLResponse:
-    """The menu as a page: without scripts, the page of a task reloads while a person types."""
+    """Show the action menu as a separate page.
+
+    Without JavaScript, the task page would reload while the user is typing.
+    """
     return choices_page(visit, (await _standing(visit, task_id))[0], Form({}), f"/tasks/{task_id}")
 
 
 @router.get("/tasks/{task_id}/approve")
 @serves(Service.approve)
 async def confirm_approval(visit: Visit, task_id: str) -> Response:
-    """Ask again before an approval that no snapshot could undo."""
+    """Prompt for confirmation before an approval that cannot be undone from a snapshot."""
     standing, task = await _standing(visit, task_id)
     if not _needs_confirmation(standing):
         return RedirectResponse(f"/tasks/{task.id}", 303)
@@ -190,7 +193,7 @@ async def confirm_approval(visit: Visit, task_id: str) -> Response:
 @router.post("/tasks/{task_id}/do/approve")
 @serves(Service.approve)
 async def approve(visit: Visit, task_id: str) -> Response:
-    """A page that is out of date may not have asked for the confirmation."""
+    """Approve the canary, enforcing the confirmation even if a stale page did not prompt for it."""
     (standing, task), form = await _standing(visit, task_id), Form(visit.form)
     if form["sure"] == "yes" or not _needs_confirmation(standing):
         return await act(visit, task_id, "approve")
@@ -254,7 +257,7 @@ async def act(visit: Visit, task_id: str, action: str) -> Response:
 
 
 async def _rejection(service: Service, task_id: str) -> str:
-    """Return the id of the task that takes the canary back. If it does not begin soon, that of the upgrade."""
+    """Return the ID of the task that reverts the canary, or the upgrade's ID if it does not start in time."""
     task, until_s = await service.task(task_id), service.clock.elapsed_s() + _TURN_S
     while task.rejected and task.status is TaskStatus.RUNNING and (left_s := until_s - service.clock.elapsed_s()) > 0:
         task = await service.wait_task(task_id, task.revision, left_s)
@@ -262,7 +265,7 @@ async def _rejection(service: Service, task_id: str) -> str:
 
 
 async def _too_late(visit: Visitor, task_id: str) -> RefusedError | None:
-    """Return what has become of a task since an old tab has shown it. None if it still runs."""
+    """Return an error explaining how the task ended since the page was loaded, or None if it is still running."""
     task, now = await visit.task(task_id), visit.service.clock.now()
     noun, at = NOUNS[task.kind], task.ended_at or now
     if task.aborting:
@@ -277,7 +280,7 @@ async def _too_late(visit: Visitor, task_id: str) -> RefusedError | None:
 
 
 async def _let_fail(service: Service, task: Task) -> str:
-    """Let the next node of a simulated cluster fail at its start, and return its name."""
+    """Make the next node of a simulated cluster fail to start, and return its name."""
     cluster, node = await service.cluster(task.cluster_id), next_node(task)
     if kind_of(cluster.driver).real or not isinstance(service.backend, Backends) or node is None:
         raise UsageError("a failure can only be injected into a simulated node, before the task reaches it")

@@ -1,4 +1,4 @@
-"""A new upgrade: its check and plan, its choices, and its start."""
+"""Web UI routes for checking, planning and starting an upgrade."""
 
 from __future__ import annotations
 
@@ -36,8 +36,8 @@ from shardlift.work.checking.reports import HopReport
 
 router = APIRouter()
 
-_FLAGS = (*RULE_FLAGS, "snapshot", "reindex")  # checkboxes with the name of a request field
-# `chosen`: the values come from the form, so a missing tick means no.
+_FLAGS = (*RULE_FLAGS, "snapshot", "reindex")  # checkboxes named after request fields
+# `chosen` marks a submitted form, in which a missing checkbox means no.
 FIELDS = (
     "image", "chosen", "canary", "window", *LIMITS, "strategy", "batch_size", *_FLAGS, "unrehearsed", "downtime",
 )  # fmt: skip
@@ -45,9 +45,9 @@ _BATCH_MAX = 1000
 
 
 def form_of(cluster: Cluster, given: Mapping[str, str]) -> Form:
-    """Return what a person has chosen. Before that, an adopted cluster has its canary, as in the API.
+    """Build the upgrade form from the user's input. As in the API, adopted clusters default to a canary.
 
-    A downtime removes that tick, because nobody can tell whether the person has set it.
+    A full-cluster restart clears the canary checkbox, because the default cannot be told from the user's choice.
     """
     values = {name: given[name] for name in FIELDS if given.get(name)}
     usual = {"canary": "yes"} if kind_of(cluster.driver).canary and "chosen" not in values else {}
@@ -58,7 +58,7 @@ def form_of(cluster: Cluster, given: Mapping[str, str]) -> Form:
 
 
 def request_of(service: Service, cluster: Cluster, form: Form) -> UpgradeRequest:
-    """Return the upgrade that a form asks for. Raises UsageError."""
+    """Convert a submitted form to an upgrade request. Raises UsageError."""
     try:
         strategy = Strategy(form["strategy"] or cluster.strategy)
     except ValueError:
@@ -74,7 +74,7 @@ def request_of(service: Service, cluster: Cluster, form: Form) -> UpgradeRequest
     return UpgradeRequest(
         cluster.id,
         form["image"],
-        None if downtime and strategy is cluster.strategy else strategy,  # the form always has one
+        None if downtime and strategy is cluster.strategy else strategy,  # the form always sends a strategy
         **flags,
         batch_size=int(batch),
         policy=replace(form.policy(), by_hand=by_hand, downtime=downtime),
@@ -83,7 +83,7 @@ def request_of(service: Service, cluster: Cluster, form: Form) -> UpgradeRequest
 
 
 async def _values(visit: Visitor, standing: Standing, form: Form) -> dict[str, Any]:
-    """Check what the form asks for, and return all that its page and its report show."""
+    """Check the upgrade specified in the form, and return the template context for its page and report."""
     service, cluster = visit.service, standing.cluster
     hosts, offered = service.backend.hosts(cluster), standings.releases_for(service, cluster)
     unfinished = standing.target if standing.phase in {Phase.STOPPED, Phase.FAILED} else None
@@ -93,7 +93,7 @@ async def _values(visit: Visitor, standing: Standing, form: Form) -> dict[str, A
     form.values = {"image": (usual or offered[0][0]).reference if offered else "", **form.values}
     hops: tuple[HopReport, ...] = ()
     if form["image"] and not form.errors and (standing.is_idle or standing.phase is Phase.FAILED):
-        permit_check(service.backend, cluster)  # before any error of the form
+        permit_check(service.backend, cluster)  # takes precedence over form errors
         try:
             hops = (await service.upgrades.check(request_of(service, cluster, form))).hops
         except ShardliftError as error:
@@ -140,7 +140,7 @@ async def _render_check(visit: Visitor, cluster: Cluster, form: Form) -> Shown:
 @router.get("/clusters/{name}/upgrade")
 @serves(Service.check)
 async def plan_upgrade(visit: Visit, name: str) -> Response:
-    """Check the upgrade, by default to the newest release, and show its plan. The address has all choices."""
+    """Check an upgrade, by default to the latest release, and show its plan. All options are in the URL."""
     cluster = await visit.cluster(name)
     form = form_of(cluster, visit.request.query_params)
     title = f"Upgrade {cluster.name}"
@@ -184,7 +184,7 @@ async def show_commands(visit: Visit, name: str) -> HTMLResponse:
 @router.post("/clusters/{name}/upgrade")
 @serves(Upgrades.start)
 async def begin_upgrade(visit: Visit, name: str) -> Response:
-    """Start what the form has. For another release than that of the plan on the page, show its plan first."""
+    """Start the upgrade in the form. If its release differs from the displayed plan, show the new plan first."""
     service, cluster = visit.service, await visit.cluster(name)
     form = form_of(cluster, visit.form)
     try:

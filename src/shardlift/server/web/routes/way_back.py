@@ -1,4 +1,4 @@
-"""The two ends of the time with kept files: the rollback, and `finalize`. Each has a page that says what it costs."""
+"""Web UI routes for rolling back or finalizing an upgrade, each with a page that explains the consequences."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ async def finalize(visit: Visit, task_id: str) -> Response:
 
 
 async def _question(visit: Visitor, task: Task, what: str, form: Form) -> HTMLResponse:
-    """Raises RefusedError, which says why, if the hosts keep nothing."""
+    """Render the confirmation page. Raises RefusedError, with the reason, if there is no rollback data."""
     kept, cluster = await visit.service.way_back.kept_of(task), await visit.service.cluster(task.cluster_id)
     return form.render_page(
         visit,

@@ -1,1 +1,1 @@
-"""What the page says and draws. Pure: from clusters, tasks and readings to sentences and shapes."""
+"""View models for the web UI: pure functions that turn clusters, tasks and readings into text and charts."""

@@ -1,4 +1,4 @@
-"""The lines of the audit log."""
+"""View model for the audit log page."""
 
 from __future__ import annotations
 
@@ -13,7 +13,10 @@ from shardlift.summary.activity import door_of, key_named, outcome_of, request_o
 
 @dataclass(frozen=True, slots=True)
 class Line:
-    """A record in words. `cluster`: None unless it still exists. `outcome`: empty if the request was accepted."""
+    """An audit record formatted for display.
+
+    `cluster` is None unless the cluster still exists. `outcome` is empty if the request was accepted.
+    """
 
     row: AuditRow
     who: str
@@ -25,9 +28,9 @@ class Line:
 
 
 def lines(rows: Iterable[AuditRow], clusters: Sequence[Cluster], keys: Mapping[str, str]) -> Iterator[Line]:
-    """Yield the records in words. `keys`: the name of each key, by its id."""
+    """Yield a display line for each audit record. `keys` maps access key IDs to their names."""
     by_id, by_name = {one.id: one for one in clusters}, {(one.project_id, one.name): one for one in clusters}
-    for row in rows:  # a refused request has its cluster as the client has named it
+    for row in rows:  # a rejected request records the cluster as the client specified it
         cluster = by_id.get(row.cluster_id) or by_name.get((row.project_id, row.cluster_id))
         who, request = key_named(actor(row), keys), request_of(row.action)
         subject = key_named(row.subject, keys) or ("" if cluster else row.cluster_id)

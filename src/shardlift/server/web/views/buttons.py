@@ -1,4 +1,4 @@
-"""The buttons of the main card."""
+"""Action buttons on the main status card."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from urllib.parse import urlencode
 
 from shardlift.summary.data import Action, ActionKind
 
-# The address of each action, and whether it is a POST.
+# The URL of each action, and whether it is a POST.
 _PLACES: Mapping[ActionKind, tuple[str, bool]] = {
     ActionKind.PAUSE: ("/tasks/{task}/do/pause", True),
     ActionKind.RESUME: ("/tasks/{task}/do/resume", True),
@@ -31,7 +31,10 @@ _PLACES: Mapping[ActionKind, tuple[str, bool]] = {
 
 @dataclass(frozen=True, slots=True)
 class Button:
-    """`post`: it changes something. `main`: it is a person's next step; a card has at most one."""
+    """A button or link on a status card.
+
+    `post` is set if it changes something. `main` marks the primary action, of which a card has at most one.
+    """
 
     label: str
     url: str

@@ -1,4 +1,4 @@
-"""What else a person can do about a task or an upgrade path. Each choice says what happens then."""
+"""The menu of secondary actions for a task or an upgrade path, each with a description of its effect."""
 
 from __future__ import annotations
 
@@ -18,7 +18,10 @@ _VERBS = {Phase.APPROVAL: "approve", Phase.PAUSED: "resume", Phase.PAUSES: "resu
 
 @dataclass(frozen=True, slots=True)
 class Choice:
-    """A form or, without `post`, a link. `sure`: a person must tick these words first. `name`: or type this name."""
+    """A menu entry, rendered as a form, or as a link if `post` is false.
+
+    `sure` is the label of a required confirmation checkbox. `name` is a name that the user must type to confirm.
+    """
 
     key: str
     title: str
@@ -31,7 +34,10 @@ class Choice:
 
 
 def choices(standing: Standing) -> tuple[Choice, ...]:
-    """Return the choices besides the next step. Those that break a person's own rules are only here."""
+    """Return the available actions other than the primary one.
+
+    Actions that override the operator's own policy are offered only here.
+    """
     cluster = standing.cluster
     if standing.phase in {Phase.PATH_WAITS, Phase.PATH_BLOCKED}:
         stays = f"All nodes stay on {cluster.version}."
@@ -48,7 +54,7 @@ def choices(standing: Standing) -> tuple[Choice, ...]:
     if standing.task is None or standing.is_idle or standing.phase in {Phase.ENDS, Phase.INCOMPLETE}:
         return ()
     if standing.in_downtime and standing.phase is Phase.RUNS and not standing.task.policy.operated:
-        return ()  # no node comes later, and an abort would finish it first
+        return ()  # there is no later node, and an abort would finish the restart first
     return tuple(_of_task(standing, standing.task))
 
 
@@ -97,7 +103,7 @@ def _of_task(standing: Standing, task: Task) -> Iterator[Choice]:
 
 
 def next_node(task: Task) -> str | None:
-    """Return the first node that has not begun."""
+    """Return the name of the first node that the task has not started on, or None."""
     begun = {*task.current, *task.completed}
     return next((name for name in task.total if name not in begun), None)
 
@@ -127,7 +133,7 @@ def _after_abort(standing: Standing, task: Task) -> str:
 
 
 def in_a_terminal(standing: Standing, choice: str = "") -> str:
-    """Return the command for the choice with this key, or else for the next step."""
+    """Return the CLI command for the given menu action, or for the next step by default."""
     if standing.task is None or standing.phase in {Phase.PATH_WAITS, Phase.PATH_BLOCKED}:
         return command("shardlift route {} {}", "abort" if choice == "abort" else "show", standing.cluster.name)
     if choice == "remove_windows":

@@ -1,4 +1,4 @@
-"""The tables of one cluster: its nodes, and its canary beside the old nodes."""
+"""View models for a cluster's node table, and for the table that compares the canary with the old nodes."""
 
 from __future__ import annotations
 
@@ -20,7 +20,11 @@ _LEVELS = {"Errors": re.compile(r"\b(ERROR|FATAL)\b"), "Warnings": re.compile(r"
 
 @dataclass(frozen=True, slots=True)
 class NodeRow:
-    """`member`: None for a node that is not in the cluster, and `absent` says why. `marks`: watermarks in percent."""
+    """A row in the node table.
+
+    If the node is not in the cluster, `member` is None and `absent` gives the reason. `marks` are the disk watermarks
+    in percent.
+    """
 
     node: Node
     member: NodeSeen | None
@@ -31,7 +35,7 @@ class NodeRow:
 
     @property
     def used(self) -> float | None:
-        """Return how full its disk is, in percent."""
+        """The node's disk usage in percent, or None if unknown."""
         used = None if self.member is None else self.member.disk_used_bytes
         total = None if self.member is None else self.member.disk_total_bytes
         return round(100 * used / total, 1) if used is not None and total else None
@@ -42,7 +46,7 @@ class NodeRow:
 
 
 def node_rows(standing: Standing, survey: Survey | None, elected: str | None = None) -> list[NodeRow]:
-    """Return the nodes, those that are down first."""
+    """Return a table row for each node, listing nodes that are down first."""
     members, rows = {one.name: one for one in standing.seen.nodes}, []
     unknown = standing.seen.health is None and not standing.in_downtime
     for node in standing.cluster.nodes:
@@ -56,7 +60,10 @@ def node_rows(standing: Standing, survey: Survey | None, elected: str | None = N
 
 
 def _marks(settings: ClusterSettings, total: int) -> Iterator[float]:
-    """Yield the watermarks of a disk of this size. One is a share that is used, or bytes that must stay free."""
+    """Yield the watermarks as percentages of a disk of the given size.
+
+    Each is configured either as a used fraction or as a minimum number of free bytes.
+    """
     for name in _WATERMARKS:
         key = f"cluster.routing.allocation.disk.watermark.{name}"
         value = (settings.effective(key) or "").strip()
@@ -70,7 +77,7 @@ def _marks(settings: ClusterSettings, total: int) -> Iterator[float]:
 
 
 def compared(standing: Standing, canary: str, found: Comparison | None) -> Iterator[tuple[str, str, str, bool]]:
-    """Yield what, its value on the new node and on old ones, and whether a person should look at it."""
+    """Yield (label, canary value, old nodes' values, needs attention) for each metric."""
     new = next((one for one in standing.seen.nodes if one.name == canary), None)
     old = [one for one in standing.seen.nodes if one.name != canary]
     if found is not None and canary in found.search_ms:
@@ -118,18 +125,18 @@ def _range(values: Sequence[int | None]) -> str:
 
 
 def marked(lines: Sequence[str]) -> tuple[tuple[str, str], ...]:
-    """Return the lines of a log, each with its class."""
+    """Pair each log line with the HTML class for its severity."""
     kinds = (("hit", _LEVELS["Errors"]), ("warn", _LEVELS["Warnings"]))
     return tuple((line, next((kind for kind, pattern in kinds if pattern.search(line)), "")) for line in lines)
 
 
 def worth_reading(lines: Sequence[str]) -> tuple[tuple[str, str], ...]:
-    """Return a few lines of a log in their order: its last errors, then warnings, and its end."""
+    """Select the last lines of a log, plus its latest errors and then warnings, in their original order."""
     rows = marked(lines)
     rank = sorted(range(len(rows)), key=lambda at: (at >= len(rows) - 2, rows[at][1] == "hit", bool(rows[at][1]), at))
     return tuple(rows[at] for at in sorted(rank[-_LINES_SHOWN:]))
 
 
 def with_cause(lines: Sequence[str], cause: str) -> tuple[tuple[str, str], ...]:
-    """Return the lines of a log, each with its class. Only those with the cause of a failure stand out."""
+    """Pair each log line with an HTML class that highlights only the lines containing the failure's cause."""
     return tuple((line, "hit" if cause in line else "") for line in lines)

@@ -1,4 +1,4 @@
-"""What has happened in a task, who did it, and by which rules the task works."""
+"""View models for a task's history and policy."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ LIMITS = {
 
 @dataclass(frozen=True, slots=True)
 class Moment:
-    """A line of what has happened."""
+    """An entry in a task's history."""
 
     at: datetime
     state: State
@@ -54,7 +54,7 @@ class Moment:
 def moments(
     standing: Standing, task: Task, records: Iterable[AuditRecord], interruptions: Sequence[Interruption] = ()
 ) -> list[Moment]:
-    """Return what has happened, the newest first: begin and end of each node, failures, and what people have done."""
+    """Return a task's history, newest first: node starts and completions, failures, and operator actions."""
     noun, found = NOUNS[task.kind], []
     for record in records:
         did = f"started the {noun}" if record.begins else _ACTIONS.get(record.action)
@@ -92,7 +92,7 @@ def moments(
 
 
 def rules(task: Task) -> Iterator[tuple[str, str]]:
-    """Yield how the task goes from node to node."""
+    """Yield (label, value) pairs that describe a task's plan and policy."""
     yield from _of_plan(task.plan)
     if task.policy.canary:
         yield "Canary", "Approved" if task.approved else "Rejected" if task.rejected else "Waiting for approval"
@@ -100,7 +100,7 @@ def rules(task: Task) -> Iterator[tuple[str, str]]:
 
 
 def planned_rules(plan: Plan | None, policy: Policy) -> Iterator[tuple[str, str]]:
-    """Yield the same for a change request. `plan` is None if a finding blocks."""
+    """Yield (label, value) pairs for a proposed plan and policy. `plan` is None if a finding blocks."""
     if plan is not None:
         yield from _of_plan(plan)
     first = next((node.name for node in plan.nodes if node.canary), "") if plan else ""
@@ -133,7 +133,7 @@ def _limits(policy: Policy) -> str:
 
 
 def settings_now(task: Task, changes: Sequence[tuple[SettingChange, bool]]) -> str:
-    """Say how many of Shardlift's own changes to the cluster are in place."""
+    """Describe how many of the cluster settings that Shardlift changed have not been restored."""
     left = sum(not restored and bool(change.key) for change, restored in changes)
     if not left:
         return "None" if task.status is TaskStatus.RUNNING else "All unchanged"
@@ -145,7 +145,7 @@ def settings_now(task: Task, changes: Sequence[tuple[SettingChange, bool]]) -> s
 
 
 def diffs(task: Task) -> dict[str, list[str]]:
-    """Return each change to a configuration file, with the nodes that have got it."""
+    """Map each configuration file diff to the nodes that it was applied to."""
     found: dict[str, list[str]] = {}
     for row in task.steps:
         if row.order == SubStep.CONFIGURATION_RESTORATION:

@@ -1,6 +1,6 @@
-"""Plain text as HTML."""
+"""Conversion of plain text to HTML."""
 
-# ruff: noqa: S704  # each template is ours, and escapes what goes into it
+# ruff: noqa: S704  # all templates are our own, and escape their inputs
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from shardlift.summary.wording import Message, NodeName, Part, Quantity, Text, T
 from shardlift.text.printed import printable
 
 _CODE = re.compile(r"`([^`]+)`")
-# Only the vendors' pages: whoever names a node must not be able to place a link.
+# Link only to vendor sites, so that a node name cannot be used to inject a link.
 _LINK = re.compile(
     r"https://(?:(?:www\.|docs\.)?(?:elastic\.co|opensearch\.org)|github\.com/(?:elastic|opensearch-project))"
     r"(?:/(?!\.)[\w.#%=?+~-]*[\w#%=?+~-])+/?"
@@ -21,7 +21,10 @@ _LINK = re.compile(
 
 
 def drawn(value: object) -> object:
-    """Return what a browser only draws, whoever has chosen it. A name could turn the text behind it around."""
+    """Make a possibly untrusted value safe to display in a template.
+
+    Otherwise, a control character in a name could reverse the direction of the text after it.
+    """
     if isinstance(value, Text):
         return Markup().join(map(_part, value.parts))
     return value if isinstance(value, Markup) else printable(value)
@@ -35,13 +38,13 @@ def _part(part: Part) -> str:
             return rich(words)
         case Quantity(words):
             return Markup(re.sub(r"(\d) ", r"\1&nbsp;", str(escape(words))))
-        case Time(at, form, utc):  # our script turns it into the reader's zone
+        case Time(at, form, utc):  # page.js converts it to the user's time zone
             return Markup('<time datetime="{0}" data-at="{0}" data-form="{1}">{2}</time>').format(iso(at), form, utc)
     return printable(part)
 
 
 def rich(message: object) -> Markup:
-    """Return a message of Shardlift with its commands as code, and its links as links."""
+    """Render a message as HTML, with commands as code and vendor URLs as links."""
     linked = _LINK.sub(r'<a href="\g<0>" rel="noreferrer">\g<0></a>', str(escape(printable(message))))
     return Markup(_CODE.sub(r"<code>\1</code>", linked))
 

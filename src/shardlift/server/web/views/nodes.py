@@ -1,4 +1,4 @@
-"""The nodes of a task as a picture: a bar over time for each of a few nodes, and a square for each of many."""
+"""The progress chart of a task: a timeline bar per node, or a grid of squares if there are many nodes."""
 
 from __future__ import annotations
 
@@ -35,7 +35,10 @@ Span = tuple[float, float]
 
 @dataclass(frozen=True, slots=True)
 class Lane:
-    """A node. `state`: done, now, bad or later. `word`: the same for people. `plan`: when it should be in work."""
+    """One node's row in the chart.
+
+    `state` is done, now, bad or later, and `word` is its display label. `plan` is the node's estimated time span.
+    """
 
     name: str
     state: str
@@ -45,13 +48,13 @@ class Lane:
 
     @property
     def took_s(self) -> float:
-        """Return its time without that of people."""
+        """The seconds spent on the node, excluding time spent waiting for an operator."""
         return work_s(self.parts)
 
 
 @dataclass(frozen=True, slots=True)
 class Zone:
-    """`squares`: each node with its number in the plan and its class."""
+    """One zone of the node grid. `squares` holds each node's position in the plan, HTML class and lane."""
 
     name: str
     words: str
@@ -60,7 +63,10 @@ class Zone:
 
 @dataclass(frozen=True, slots=True)
 class Picture:
-    """Without `axis`, no node has a time yet. `zones`: only for many nodes. `shades`: the legend of their colours."""
+    """The data for a task's progress chart.
+
+    `axis` is None until some node has a time. `zones` is set only for the grid view, and `shades` is its color legend.
+    """
 
     lanes: tuple[Lane, ...]
     axis: Axis | None
@@ -70,7 +76,7 @@ class Picture:
 
     @property
     def away(self) -> list[Part]:
-        """Return when a node was away, for the bands behind curves."""
+        """The periods in which a node was down, drawn as bands behind the curves."""
         return [] if self.zones else [part for lane in self.lanes for part in lane.parts if part.phase == "away"]
 
 
@@ -82,9 +88,10 @@ def picture(
     squares: bool = False,
     over: Mapping[str, Sequence[Part]] | None = None,
 ) -> Picture:
-    """Return the picture of a task. `guess_s`: for each batch, while the task has measured nothing itself.
+    """Build the progress chart for a task.
 
-    `over`: the failed attempts and the waits of each node.
+    `guess_s` has the estimated seconds for each batch, used until the task has its own measurements. `over` has each
+    node's failed attempts and waits, which are drawn on top.
     """
     now, expected, done = standing.now.timestamp(), _expected(standing, task, guess_s), set(standing.done)
     lanes = tuple(
@@ -105,7 +112,7 @@ def picture(
 
 
 def planned(plan: Plan, batches_s: Sequence[float]) -> Picture:
-    """Return the picture of a plan that has not begun."""
+    """Build the timeline chart for a plan that has not started."""
     spans = _one_after_the_other(plan, batches_s, 0)
     lanes = tuple(Lane(node.name, "later", _moves(node), plan=spans[node.name]) for node in plan.nodes)
     return Picture(lanes, Axis.over(0, sum(batches_s), relative=True))
@@ -120,7 +127,7 @@ def _moves(node: NodePlan) -> str:
 
 
 def _expected(standing: Standing, task: Task, guess_s: Sequence[float]) -> dict[str, Span]:
-    """Return when each node should be in work. Nothing while that depends on a person or on the load."""
+    """Estimate each node's start and end time. Empty while that depends on an operator or on cluster load."""
     if standing.phase not in {Phase.RUNS, Phase.WINDOW} or standing.trouble is not None:
         return {}
     begin = max(standing.now, task.hold_until or standing.now).timestamp()
@@ -180,7 +187,7 @@ def _curves(standing: Standing, task: Task, lanes: Sequence[Lane], axis: Axis) -
 
 
 def _zones(standing: Standing, lanes: Sequence[Lane]) -> tuple[tuple[Zone, ...], tuple[str, ...]]:
-    """Return the squares by zone. The darker a node, the longer it took."""
+    """Return the node squares grouped by zone, and their legend. Slower nodes get darker shades."""
     times = [lane.took_s for lane in lanes if lane.state == "done"]
     middle_s = median(times) if times else 0
     unit_s = round_up(middle_s) if middle_s < _MINUTE_S else round_up(middle_s / _MINUTE_S) * _MINUTE_S
@@ -202,7 +209,7 @@ def _zones(standing: Standing, lanes: Sequence[Lane]) -> tuple[tuple[Zone, ...],
 
 
 def own_numbers(names: Iterable[str]) -> dict[str, str]:
-    """Return the number by which each name differs from similar ones, if it is short: 32 for `es-032.dc1`."""
+    """Map each name to the short number that distinguishes it from similar names, such as 32 for `es-032.dc1`."""
     alike: dict[str, dict[str, list[str]]] = {}
     for name in names:
         alike.setdefault(_DIGITS.sub("0", name), {})[name] = _DIGITS.findall(name)
@@ -216,6 +223,6 @@ def own_numbers(names: Iterable[str]) -> dict[str, str]:
 
 
 def step_state(row: StepRow) -> State:
-    """Return the icon of a sub-step."""
+    """Return the display state that selects a sub-step's icon."""
     states = {StepStatus.WAITING: State.WAITING, StepStatus.RUNNING: State.RUNNING, StepStatus.SUCCESS: State.OK}
     return states.get(row.status, State.TROUBLE)

@@ -1,4 +1,4 @@
-"""The list of all clusters: those that need a person first, and those that need nothing in groups."""
+"""View model for the cluster list. Clusters that need attention come first, and healthy ones are grouped."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from shardlift.summary.standing import Standing, Trouble
 from shardlift.summary.wording import release
 
 ROWS_MAX, _PAGE = 50, 100
-# The filters by their name in the URL: their icon, their words, and the states that they show.
+# The icon, label and matching states of each filter, keyed by its name in the URL.
 FILTERS: Mapping[str, tuple[State, str, frozenset[State]]] = {
     "failed": (State.TROUBLE, "with problems", frozenset({State.TROUBLE})),
     "you": (State.NEEDS_OPERATOR, "waiting for {}", frozenset({State.NEEDS_OPERATOR})),
@@ -43,7 +43,10 @@ _ORDERS: Mapping[str, Callable[[Standing], Any]] = {
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """A cluster in the list. `strong`: the beginning of `now`. `act`: the link to a person's next step."""
+    """A row in the cluster list.
+
+    `strong` is the emphasized start of the status text `now`. `act` is the label of the link to the next step.
+    """
 
     standing: Standing
     url: str
@@ -54,14 +57,14 @@ class Row:
 
     @property
     def done(self) -> int | None:
-        """Return how many nodes the present task has done, None without one."""
+        """The number of nodes that the current task has completed, or None if there is no task."""
         in_work = self.standing.task is not None and self.url.startswith("/tasks/")
         return len(self.standing.done) if in_work else None
 
 
 @dataclass(frozen=True, slots=True)
 class Group:
-    """Clusters of one project and one release that need nothing. `newer`: where they can go."""
+    """Healthy, idle clusters with the same project and release. `newer` is their upgrade target."""
 
     release: str
     newer: Image | None
@@ -70,7 +73,10 @@ class Group:
 
 @dataclass(frozen=True, slots=True)
 class Overview:
-    """`counts`: by the name of each filter that shows any. `state`: the most urgent of all."""
+    """One page of the cluster list.
+
+    `counts` has the number of clusters for each non-empty filter. `state` is the most urgent state of any cluster.
+    """
 
     headline: str
     state: State
@@ -86,9 +92,10 @@ class Overview:
 def overview(
     standings: Sequence[Standing], query: Mapping[str, str], *, may_act: bool, projects: Mapping[str, str] | None = None
 ) -> Overview:
-    """Return the list. `query` may have `search`, `filter`, `sort`, `group` (`version` or `none`) and `page`.
+    """Build the filtered, sorted and paginated cluster list.
 
-    A search also finds the names of `projects`.
+    `query` can contain `search`, `filter`, `sort`, `group` (`version` or `none`) and `page`. A search also matches the
+    names in `projects`.
     """
     states = Counter(one.state for one in standings)
     counts = {name: number for name, (_, _, shown) in FILTERS.items() if (number := sum(states[one] for one in shown))}
@@ -149,7 +156,7 @@ def row(one: Standing, *, may_act: bool) -> Row:
 
 
 def _link(one: Standing) -> str:
-    """Return the words of the link to a person's next step."""
+    """Return the label of the link to the operator's next step."""
     if one.trouble is not None and one.phase is not Phase.FAILED:
         return "Repair" if one.trouble is Trouble.DOWN else "Details"
     return "Show the plan" if one.state is State.UPGRADABLE and one.cluster.kept is None else _LINKS.get(one.phase, "")

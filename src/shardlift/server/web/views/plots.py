@@ -1,4 +1,4 @@
-"""The shapes of the plots. All positions are percentages of one axis of time, so a plot fits any width."""
+"""Chart geometry. All positions are percentages of a shared time axis, so a chart fits any width."""
 
 from __future__ import annotations
 
@@ -17,22 +17,22 @@ from shardlift.summary.wording import ms, span, text
 _STEPS_S = (1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 900, 1800, 3600, 7200, 10_800, 21_600, 43_200, 86_400, 604_800)
 _TICKS_MAX, _TICKS_OF_PHONES = 8, 3
 _NEAR, _NEAR_ON_PHONES, _EDGE = 0.06, 0.2, 0.02
-_GAP_SHARE = 0.15  # of the time of all work: the drawn length of a long wait
-_APART = 0.9  # of a step: the smallest distance of the ticks on both sides of a gap
+_GAP_SHARE = 0.15  # drawn length of a long wait, as a fraction of the total working time
+_APART = 0.9  # minimum distance between the ticks around a gap, as a fraction of a step
 _MINUTE_S, _LONG_S, _DAY_S = 60, 21_600, 86_400
-_POINTS_IN_LINE = 10  # a live page gets only the lines of its text that have changed
+_POINTS_IN_LINE = 10  # short lines keep live updates small, because only changed lines are sent
 
 Points = Sequence[tuple[float, float]]
 
 
 def round_up(value: float) -> float:
-    """Return a round number that is not smaller. Scales that use it change rarely."""
+    """Round a value up to a convenient axis limit, so that chart scales rarely change."""
     unit = 10.0 ** math.floor(math.log10(max(value, 0.1)))
     return next(unit * times for times in (1, 1.5, 2, 3, 4, 5, 6, 8, 10) if unit * times >= value)
 
 
 def _find_gaps(begin: float, end: float, work: Points) -> tuple[Points, float]:
-    """Return the waits that are longer than all work together, and the length with which each is drawn."""
+    """Return the waits that exceed the total working time, and the shortened length at which to draw them."""
     waits, at = [], begin
     for first, last in (*sorted(work), (end, end)):
         if first > at:
@@ -45,7 +45,10 @@ def _find_gaps(begin: float, end: float, work: Points) -> tuple[Points, float]:
 
 @dataclass(frozen=True, slots=True)
 class Tick:
-    """A mark of the axis. `at`, `form`: for our script, which shows it in the reader's zone. `minor`: not on phones."""
+    """An axis tick.
+
+    page.js uses `at` and `form` to display it in the user's time zone. `minor` ticks are hidden on phones.
+    """
 
     x: str
     label: str
@@ -56,9 +59,9 @@ class Tick:
 
 @dataclass(frozen=True)
 class Axis:
-    """Seconds since 1970, or since the start of a plan if it is `relative`.
+    """A time axis in seconds since the epoch, or since the start of a plan if `relative` is set.
 
-    `gaps`: long waits, in order. Each is drawn as if it had lasted `gap_s`, so that the work stays readable.
+    `gaps` lists the long waits in order. Each is drawn as if it had lasted `gap_s`, to keep the rest readable.
     """
 
     begin: float
@@ -73,9 +76,9 @@ class Axis:
     def over(
         cls, begin: float, end: float, now: float | None = None, *, relative: bool = False, work: Points = ()
     ) -> Axis:
-        """Return an axis with round ends, so that it stays as it is while a task goes on.
+        """Create an axis with rounded limits, so that it stays stable while a task progresses.
 
-        `work`: the spans in which a node was not waiting.
+        `work` lists the time spans in which some node was not waiting.
         """
         gaps, gap_s = _find_gaps(begin, end, work)
         length_s = end - begin - sum(last - first - gap_s for first, last in gaps)
@@ -87,7 +90,7 @@ class Axis:
         return min(max(self._measure(at) / self._measure(self.end), 0), 1)
 
     def _measure(self, at: float) -> float:
-        """Return the drawn seconds since `begin`."""
+        """Return the seconds since the start of the axis, with long waits shortened to their drawn length."""
         waited = (
             (min(at, last) - first) * (1 - self.gap_s / (last - first)) for first, last in self.gaps if at > first
         )
@@ -126,7 +129,7 @@ class Axis:
         return Tick(self.x(at), label, iso(moment), form, minor or away < _NEAR_ON_PHONES)
 
     def path(self, pieces: Iterable[Points], top: float) -> Markup:
-        """Return a path in a box of 1000 by 100, whose top is `top`. Between its pieces, it has gaps."""
+        """Build an SVG path in a 1000 by 100 box whose upper edge is the value `top`, with gaps between pieces."""
         words = [
             f"{'L' if number else 'M'}{round(1000 * self.share(at))} {round(100 - 100 * value / top, 1):g}"
             for points in pieces
@@ -138,9 +141,12 @@ class Axis:
 
 @dataclass(frozen=True, slots=True)
 class Curve:
-    """A line of a plot. `now`: its present value, empty if unknown. `level`: height of the dotted line.
+    """A line in a chart.
 
-    `peak`: x, y and label of its highest point. `words`: the same for those who cannot see it.
+    `now`: its current value, or empty if unknown.
+    `level`: the height of the dotted baseline.
+    `peak`: the x, y and label of its highest point.
+    `words`: a text alternative for screen readers.
     """
 
     name: str
@@ -156,7 +162,7 @@ class Curve:
 def speed(
     name: str, series: TimeSeries, mean: Callable[[Served], float | None], axis: Axis, now: Served | None
 ) -> Curve | None:
-    """Return the times of searches or writes. None if the cluster has had none."""
+    """Build the curve of search or write latency, or return None if there were no such requests."""
     pieces: list[list[tuple[float, float]]] = []
     last_s = -math.inf
     for point in series.points:
@@ -184,7 +190,7 @@ def speed(
 
 
 def growth(name: str, axis: Axis, done: Points, expected: Points, *, now: str, note: str) -> Curve:
-    """Return a number that only grows, and how it should go on."""
+    """Build the curve of a running total, with its forecast."""
     top = round_up(1.05 * max(value for _, value in (*done, *expected)))
     forecast = axis.path([expected], top) if len(expected) > 1 else ""
     return Curve(name, now, axis.path([done], top), note, text("{}: {} so far. {}", name, now, note), forecast)
