@@ -4,10 +4,10 @@ __version__: str
 
 
 def __getattr__(name: str) -> str:
-    """Find out the version when somebody wants it: a checkout asks git, which takes longer than some commands."""
+    """Compute `__version__` lazily, because in a checkout it runs git, which is slower than some commands."""
     if name != "__version__":
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    from shardlift.version import version  # noqa: PLC0415 - as above
+    from shardlift.version import version  # noqa: PLC0415 - deferred to speed up startup
 
     globals()[name] = found = version()
     return found

@@ -1,4 +1,4 @@
-"""`python -m shardlift` is `shardlift`."""
+"""Entry point for `python -m shardlift`."""
 
 from shardlift.cli import main
 

@@ -1,4 +1,4 @@
-"""Errors that reach the user. Each says what happened, which value caused it, and what to do next."""
+"""User-facing errors. Each reports what happened, which value caused it, and what to do next."""
 
 from __future__ import annotations
 
@@ -38,18 +38,18 @@ class ShardliftError(Exception):
 
     @property
     def explanation(self) -> str:
-        """Return the message, followed by the remedy if there is one."""
+        """The message, followed by the remedy if there is one."""
         return self.message + "; " + self.remedy if self.remedy else self.message
 
     def as_dict(self) -> dict[str, object]:
-        """Return the error as data for JSON: `error`, `message` and, if they are set, `field`, `value`, `remedy`.
+        """Serialize the error for JSON, with `error`, `message` and, if set, `field`, `value` and `remedy`.
 
-        `error_of` makes the error from it again.
+        `error_of` is the inverse.
         """
         out: dict[str, object] = {"error": self.code, "message": self.message}
         if self.field is not None:
             out["field"] = self.field
-            # JSON has no NaN and no infinite numbers.
+            # JSON cannot represent NaN or infinity.
             plain = isinstance(self.value, str | int | None) or (
                 isinstance(self.value, float) and math.isfinite(self.value)
             )
@@ -61,7 +61,7 @@ class ShardliftError(Exception):
         return out
 
     def _describe_findings(self, findings: Sequence[Finding]) -> dict[str, object]:
-        """See `list_findings` for why the commands are not inside each finding."""
+        """Serialize findings, with their commands in a separate list. See `list_findings` for the reason."""
         commands = dict.fromkeys((*get_commands(self.remedy), *(line for one in findings for line in one.commands)))
         return {"findings": [one.as_dict(commands=False) for one in findings], "commands": list(commands)}
 
@@ -74,7 +74,7 @@ class UsageError(ShardliftError):
 
 
 def parse_value(parse: Callable[[str], Value], text: str, field: str) -> Value:
-    """Apply a parser of `model.values`. Raises UsageError that names the field."""
+    """Apply a parser from `model.values`. Raises UsageError, naming the field, if the value is invalid."""
     from shardlift.model.values import WrongValueError  # noqa: PLC0415 - `--help` must not import the model
 
     try:
@@ -84,7 +84,7 @@ def parse_value(parse: Callable[[str], Value], text: str, field: str) -> Value:
 
 
 def wrong_value(error: WrongValueError, field: str, value: object) -> UsageError:
-    """Return the error for a value that a parser of `model.values` has refused."""
+    """Convert a parsing error from `model.values` to a UsageError."""
     return UsageError(f"{field}: {error.problem}", field=field, value=value, remedy=error.remedy)
 
 
@@ -120,7 +120,7 @@ class BusyError(ShardliftError):
 
     code = "busy"
     exit_code = 5
-    findings: tuple[Finding, ...] = ()  # of a check, whose clients read `ok` and `findings` in each answer
+    findings: tuple[Finding, ...] = ()  # for checks, whose clients read `ok` and `findings` in every response
 
     def as_dict(self) -> dict[str, object]:
         return super().as_dict() | ({"ok": False, **self._describe_findings(self.findings)} if self.findings else {})
@@ -146,12 +146,12 @@ class EngineError(ShardliftError):
 
     @property
     def may_pass(self) -> bool:
-        """Whether the same call can succeed later: nobody answered, or a node that is broken or busy."""
+        """Whether a retry may succeed, because there was no response or the node was failing or busy."""
         return may_pass(self.status)
 
 
 def may_pass(status: int | None) -> bool:
-    """Return whether a request with this answer can succeed later. None: nobody has answered."""
+    """Return whether a request that failed with this HTTP status may succeed later. None means no response."""
     return status is None or status >= HTTPStatus.INTERNAL_SERVER_ERROR or status == HTTPStatus.TOO_MANY_REQUESTS
 
 
@@ -178,11 +178,14 @@ class HookError(ShardliftError):
 
 
 _KINDS = {kind.code: kind for kind in (UsageError, NotFoundError, BusyError, FencedError, DriverError, HookError)}
-_KINDS["master_key"] = UsageError  # an unusable master key has the exit code of a wrong setting
+_KINDS["master_key"] = UsageError  # an unusable master key has the same exit code as an invalid setting
 
 
 def error_of(document: Mapping[str, Any], usual: type[ShardliftError] = ShardliftError) -> ShardliftError:
-    """Return the error that `as_dict` has described. One of an unknown kind becomes a `usual` error with its code."""
+    """Deserialize an error from the output of `as_dict`.
+
+    An error of an unknown kind becomes an instance of `usual`, and keeps its code.
+    """
     message, remedy = str(document["message"]), document.get("remedy")
     if remedy is not None:
         remedy = Remedy(remedy, (line for line in document.get("commands") or () if line in remedy))
@@ -198,6 +201,6 @@ def error_of(document: Mapping[str, Any], usual: type[ShardliftError] = Shardlif
 
 
 def _findings(document: Mapping[str, object]) -> tuple[Finding, ...]:
-    from shardlift.model import Finding  # noqa: PLC0415 - the model imports nothing, but errors are everywhere
+    from shardlift.model import Finding  # noqa: PLC0415 - deferred, because this module is imported everywhere
 
     return tuple(map(Finding.from_dict, list_findings(document)))

@@ -1,4 +1,4 @@
-"""For tests of your automation: the emulator, and its fixture for pytest."""
+"""Public helpers for testing your automation: the emulator and its pytest fixture."""
 
 from shardlift.emulator.plugin import css_emulator
 from shardlift.emulator.testing import Emulator, emulator

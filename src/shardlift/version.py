@@ -1,7 +1,7 @@
-"""The version of this build, such as `0.2.0.dev816+g2bb767a`: the next release, the commits so far, and the last one.
+"""The build version, such as `0.2.0.dev816+g2bb767a`: the next release, the commit count and the commit hash.
 
-A wheel has its version in the file `version.txt`, which tools/build_wheel.py adds. A checkout asks git, so its version
-needs no new installation after a commit.
+A wheel reads it from `version.txt`, which tools/build_wheel.py adds. A checkout queries git, so the version stays
+current without reinstalling.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ _TIMEOUT_S = 10
 
 
 def version(package: Path = _PACKAGE) -> str:
-    """Return the version of the wheel or checkout that has this package. It ends with `.dev0` without git."""
+    """Return the version of the wheel or checkout that contains the package. Without git, it ends in `.dev0`."""
     built = package / "version.txt"
     if built.exists():
         return built.read_text("utf-8").strip()
@@ -26,7 +26,7 @@ def version(package: Path = _PACKAGE) -> str:
 
 
 def _commits(git_folder: Path) -> list[str]:
-    """Return the short hash of each commit, the newest first, with the tag of the release. Without git, return none."""
+    """Return the short commit hashes, newest first, with the release tag if any. The list is empty without git."""
     if not git_folder.exists():
         return []
     import subprocess  # noqa: PLC0415 - slow to import, and a wheel does not need it

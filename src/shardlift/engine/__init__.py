@@ -1,1 +1,1 @@
-"""The client for a cluster's REST API. `protocol.py` has the interface, and `calls.py` each request."""
+"""The client for a cluster's REST API. `protocol.py` defines the interface, and `calls.py` the requests."""

@@ -1,4 +1,4 @@
-"""Opens the TLS connections that an `Access` describes, and explains why a cluster cannot be reached."""
+"""TLS setup for cluster connections, and diagnosis of connection failures."""
 
 from __future__ import annotations
 
@@ -26,9 +26,9 @@ _EXPIRED, _NOT_YET_VALID, _WRONG_NAME, _WRONG_ADDRESS = 10, 9, 62, 64  # OpenSSL
 
 
 def tls_context(access: Access) -> ssl.SSLContext | None:
-    """Return the TLS context for the cluster, None for plain HTTP. Raises UsageError if a certificate is unusable.
+    """Create the TLS context for a cluster, or return None for plain HTTP.
 
-    Connects once if the access pins a certificate.
+    Connects once if a pinned certificate has not been fetched yet. Raises UsageError if a certificate is unusable.
     """
     first = next((url for url in access.urls if url.startswith("https:")), None)
     if first is None:
@@ -71,9 +71,9 @@ def _present(context: ssl.SSLContext, pem: str) -> None:
 
 
 def with_pinned(access: Access) -> Access:
-    """Return the access with the certificate that its fingerprint names. Connects once, if it does not know it yet.
+    """Return the connection settings with the pinned certificate, fetching it from the server if necessary.
 
-    Raises UsageError if no certificate of the server has this fingerprint.
+    Raises UsageError if no certificate in the server's chain matches the fingerprint.
     """
     first = next((url for url in access.urls if url.startswith("https:")), None)
     if first is None or access.fingerprint is None or access.pinned_pem is not None:
@@ -82,10 +82,10 @@ def with_pinned(access: Access) -> Access:
 
 
 def _pinned(pem: str) -> ssl.SSLContext:
-    """Trust only this certificate, and those that it has signed."""
+    """Create a TLS context that trusts only the given certificate and those signed by it."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname = False  # the certificate itself is known, so its names prove nothing more
-    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # the pinned one need not be an authority
+    context.check_hostname = False  # a host name check adds nothing once the certificate is pinned
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # the pinned certificate need not be a CA
     context.load_verify_locations(cadata=pem)
     return context
 
@@ -104,7 +104,7 @@ def _certificate(url: str, fingerprint: str) -> str:
 
 
 def served_chain(url: str) -> list[bytes]:
-    """Return the certificates that the server sends, its own first. Raises UsageError if there is no TLS server."""
+    """Return the server's certificate chain, leaf first. Raises UsageError if the TLS connection fails."""
     parts = urlsplit(url)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
@@ -113,7 +113,7 @@ def served_chain(url: str) -> list[bytes]:
             socket.create_connection((parts.hostname or "", parts.port or 443), _CONNECT_S) as plain,
             context.wrap_socket(plain, server_hostname=parts.hostname) as secure,
         ):
-            # Public since Python 3.13; the object below has had it since 3.10.
+            # This method is public since Python 3.13, and available on `_sslobj` since 3.10.
             sent = secure._sslobj.get_unverified_chain()  # type: ignore[attr-defined]  # noqa: SLF001
             return [ssl.PEM_cert_to_DER_cert(certificate.public_bytes()) for certificate in sent]
     except OSError as error:
@@ -121,7 +121,7 @@ def served_chain(url: str) -> list[bytes]:
 
 
 def unreachable(url: str, error: BaseException) -> UsageError:
-    """Return the error that explains why nothing could be read at this URL, with the remedy."""
+    """Convert a connection failure to a UsageError with the likely cause and a remedy."""
     parts, place, tried = urlsplit(url), address(url), with_port(url)
     if isinstance(error, ssl.SSLCertVerificationError):
         return _untrusted(url, error)
@@ -153,14 +153,14 @@ def unreachable(url: str, error: BaseException) -> UsageError:
 
 
 async def cluster_name(transport: Transport) -> str:
-    """Return the name of the cluster, and prefer the URL that answered. Raises UsageError or EngineError."""
+    """Return the cluster name, and prefer the responding URL from now on. Raises UsageError or EngineError."""
     failure: ShardliftError | None = None
     for url in transport.order():
         try:
             answer = await transport.send(url, _NAME, timeout_s=_CONNECT_S)
         except CallError as error:
             if error.status in _REFUSED:
-                await transport.ask(_NAME)  # raises the error that explains the refusal
+                await transport.ask(_NAME)  # raises EngineError with the reason and a remedy
             if error.cause is not None:
                 failure = unreachable(url, _cause(error.cause))
             elif redirects(error.status):
@@ -177,7 +177,7 @@ async def cluster_name(transport: Transport) -> str:
 
 
 def _cause(error: object) -> BaseException:
-    """Return the error below the HTTP library's own."""
+    """Return the underlying TLS or OS error of an aiohttp exception."""
     found = getattr(error, "certificate_error", None) or getattr(error, "os_error", None) or error
     return found if isinstance(found, BaseException) else OSError(str(found))
 
@@ -219,7 +219,7 @@ def _untrusted(url: str, error: ssl.SSLCertVerificationError) -> UsageError:
 
 
 def _reason(error: BaseException) -> str:
-    if type(error) is ValueError:  # our own words
+    if type(error) is ValueError:  # raised by Shardlift, so the message needs no cleanup
         return str(error)
     text = str(getattr(error, "reason", None) or getattr(error, "strerror", None) or error)
     return " ".join(text.split()).lower() or type(error).__name__

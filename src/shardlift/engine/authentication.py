@@ -43,7 +43,7 @@ def find_api_prefix(nodes: Iterable[NodeSeen]) -> str | None:
 
 
 def security_config_call(prefix: str) -> Call:
-    """A node returns 400 if its security plugin is disabled, or only provides TLS."""
+    """Build the request for the security configuration. It returns 400 if the plugin is disabled or TLS-only."""
     path = f"/{prefix}/_security/api/securityconfig"
     return Call("GET", path, {"filter_path": ",".join(_FIELDS)}, answers=frozenset({400}))
 
@@ -99,7 +99,10 @@ def parse_realms(hosts: Iterable[HostSeen]) -> tuple[AuthenticationMethod, ...]:
 
 
 def _find_realms(settings: Mapping[str, str]) -> Iterator[AuthenticationMethod]:
-    """Elasticsearch 6 has `realms.NAME.type`. Later versions have `realms.TYPE.NAME.SETTING`."""
+    """Yield the enabled realms in a node's settings.
+
+    Elasticsearch 6 uses `realms.NAME.type`. Later versions use `realms.TYPE.NAME.SETTING`.
+    """
     if settings.get("xpack.security.enabled") == "false":
         return
     own = {key.removeprefix(_REALMS): value for key, value in settings.items() if key.startswith(_REALMS)}

@@ -1,4 +1,4 @@
-"""All requests that Shardlift sends to a cluster. `filter_path` keeps the answers of big clusters small."""
+"""Definitions of the REST requests sent to a cluster. `filter_path` keeps responses small on large clusters."""
 
 from __future__ import annotations
 
@@ -13,20 +13,22 @@ T = TypeVar("T")
 
 _VOTING_TIMEOUT = "4s"  # an election takes about one second
 _FLUSH_PATIENCE_S = 120.0
-STATE_PATIENCE_S = 50.0  # a master builds the mappings of all indices, though the filter drops them
+STATE_PATIENCE_S = 50.0  # the master serializes all mappings, even though the filter drops them
 _PAUSE_S = 120
 _SCROLL = "10m"
 _MISSING = frozenset({404})
-_NAMES_LENGTH_MAX = 3000  # a request's first line may have 4096 characters
+_NAMES_LENGTH_MAX = 3000  # the HTTP request line is limited to 4096 characters
 
 
 @dataclass(frozen=True, slots=True)
 class Call:
-    """One request. `answers`: statuses besides 2xx whose body is a result, not an error.
+    """A request to the cluster's REST API.
 
-    `wait_s`: how long the engine may delay the answer (its `timeout` parameter), on top of the transport's time limit.
-    `patience_s`: extra time for a call that works before it answers. `master`: the call has the parameter
-    `master_timeout`. `empty`: the engine answers a success without a body.
+    `answers`: non-2xx status codes whose body is returned as a result instead of raising an error.
+    `wait_s`: how long the engine may delay its response (its `timeout` parameter), added to the transport's timeout.
+    `patience_s`: additional timeout for a slow operation.
+    `master`: the endpoint accepts `master_timeout`.
+    `empty`: a successful response has no body.
     """
 
     method: str
@@ -41,13 +43,16 @@ class Call:
 
 
 class Ask(Protocol):
-    """Sends a call, and reads the answer. Raises EngineError."""
+    """A callable that sends a request and parses the response. Raises EngineError."""
 
     def __call__(self, call: Call, read: Callable[[Any], T], /) -> Awaitable[T]: ...
 
 
 class CallError(Exception):
-    """A call has failed at one node. `status`: of its refusal. `cause`: why there is no answer at all."""
+    """A request to a single node failed.
+
+    `status` is the HTTP status of an error response. `cause` is the underlying exception if there was no response.
+    """
 
     def __init__(self, reason: str, status: int | None = None, cause: Exception | None = None) -> None:
         super().__init__(reason)
@@ -64,7 +69,7 @@ _RECOVERY_FIELDS = (
     "index.total_time_in_millis",
 )  # fmt: skip
 _MEMBER_FIELDS = ("name", "ephemeral_id", "transport_address")
-# With its plugins a node also lists its dozens of modules, each with a description. So we name the fields.
+# List the fields explicitly, because the plugins metric also returns dozens of modules with their descriptions.
 _NODE_FIELDS = (
     "version",
     "build_type",
@@ -94,7 +99,7 @@ _STATS_FIELDS = (
     "indices.indexing.index_total",
     "indices.indexing.index_time_in_millis",
 )
-# Work that fails if a node restarts. Resize means shrink, split and clone; 6.8 uses this name for its shrink.
+# Operations that fail if a node restarts. Resize covers shrink, split and clone; 6.8 has a separate name for shrink.
 _WORK = ("*reindex*", "*byquery*", "*forcemerge*", "*resize*", "*shrink*")
 
 
@@ -107,7 +112,7 @@ def join_names(names: Iterable[str]) -> str:
 
 
 def split_names(names: Iterable[str], count_max: int) -> Iterator[list[str]]:
-    """Yield the names in groups that fit into the path of one request."""
+    """Split names into batches that fit in a request path."""
     page: list[str] = []
     for name in names:
         if page and (len(page) == count_max or len(join_names([*page, name])) > _NAMES_LENGTH_MAX):
@@ -130,7 +135,7 @@ MEMBERS = Call(
 NODES = Call(
     "GET", "/_nodes/jvm,os,plugins,settings", {"filter_path": join_fields("nodes.*.", _NODE_FIELDS), "timeout": "3s"}
 )
-# How others reach each node, and where it runs. Only settings of the configuration file, without defaults.
+# The address, process ID and paths of each node. Only includes settings from the configuration file, not defaults.
 PLACES = Call(
     "GET",
     "/_nodes/http,jvm,settings",
@@ -150,7 +155,7 @@ STATS = Call(
     "/_nodes/stats/fs,process,os,jvm,thread_pool,indices/search,indexing",
     {"filter_path": join_fields("nodes.*.", _STATS_FIELDS), "timeout": "3s"},
 )
-# The same with the size of each copy. `_cat/shards` also has the sizes, but each node computes all statistics for it.
+# Node statistics with shard sizes. `_cat/shards` also reports sizes, but makes every node compute all statistics.
 STATS_WITH_SIZES = Call(
     "GET",
     f"{STATS.path},store",
@@ -166,7 +171,7 @@ ROUTING = Call(
     {"filter_path": "nodes.*.name," + join_fields(_COPY, _COPY_FIELDS)},
     master=True,
 )
-# Running work of machine learning and transforms, and whether an upgrade mode has paused it.
+# Running machine learning jobs and transforms, and whether upgrade mode has paused them.
 _JOB_FIELDS = ("persistent_tasks.tasks.task", "ml.upgrade_mode", "transform.upgrade_mode")
 _METADATA_FIELDS = (
     *_JOB_FIELDS,
@@ -179,7 +184,7 @@ _METADATA_FIELDS = (
 _TEMPLATE_FIELDS = (
     "templates.*.settings",
     *(f"{kind}.{kind}.*.template.settings" for kind in ("index_template", "component_template")),
-    # Of the mappings, only the engines of vectors matter.
+    # Only the vector engines are needed from the mappings.
     "templates.*.mappings.**.method.engine",
     *(f"{kind}.{kind}.*.template.mappings.**.method.engine" for kind in ("index_template", "component_template")),
 )
@@ -193,7 +198,7 @@ JOBS = Call(
 VOTING = Call("GET", "/_cluster/state/metadata", {"filter_path": "metadata.cluster_coordination"}, master=True)
 CLEAR_VOTING = Call("DELETE", "/_cluster/voting_config_exclusions", {"wait_for_removal": "false"}, empty=True)
 SETTINGS = Call("GET", "/_cluster/settings", {"flat_settings": "true"}, master=True)
-# With flat settings, a key is one name with dots in it. In a filter, a dot separates names, so only stars match them.
+# Flat setting keys contain dots, which `filter_path` treats as separators, so only wildcards can match them.
 ALL_SETTINGS = Call(
     "GET",
     "/_cluster/settings",
@@ -204,14 +209,14 @@ ALL_SETTINGS = Call(
     },
     master=True,
 )
-# The defaults above include the file of the node that answers. But the master allocates, and Elastic's manual puts
-# awareness only into the files of master-eligible nodes.
+# The defaults above include the responding node's configuration file. However, the master allocates shards, and
+# Elastic's manual configures awareness only on master-eligible nodes.
 MASTERS_AWARENESS = Call(
     "GET",
     "/_nodes/_master/settings",
     {"flat_settings": "true", "timeout": "3s", "filter_path": "nodes.*.settings.cluster*awareness*"},
 )
-# Only settings of the nodes' configuration files, without defaults. For the flat settings, see above.
+# Settings from the nodes' configuration files, without defaults. See `ALL_SETTINGS` for the wildcard.
 CONFIGURED = Call(
     "GET",
     "/_nodes/settings",
@@ -235,16 +240,19 @@ CLIENT_REQUESTS = Call("GET", "/_tasks", {"nodes": "_local", "actions": "indices
 
 
 def metadata(*, templates: bool) -> Call:
-    """The state lists all indices, also hidden and protected ones, whatever indices the login may read."""
+    """Build the request for the cluster state metadata.
+
+    The response lists all indices, including hidden and protected ones, regardless of the account's index permissions.
+    """
     fields = _METADATA_FIELDS + (_TEMPLATE_FIELDS if templates else ())
-    # Beats writes a thousand names into this setting of each index, and no rule reads it.
+    # Beats puts about a thousand field names in this setting of each index, and no rule needs it.
     wanted = f"{join_fields('metadata.', fields)},-metadata.indices.*.settings.*default_field"
     params = {"flat_settings": "true", "filter_path": wanted}
     return Call("GET", "/_cluster/state/metadata", params, patience_s=STATE_PATIENCE_S, master=True)
 
 
 def heard_of(node: str) -> Call:
-    """Any node can answer this call. It asks that node, and lists it only if it answers in time."""
+    """Build a request that pings a node through any other node. The node is listed only if it responds in time."""
     return Call("GET", f"/_nodes/{quote(node, safe='')}/none", {"filter_path": "nodes.*.version", "timeout": "2s"})
 
 
@@ -257,7 +265,7 @@ def retained(node: str) -> Call:
 
 
 def health(*, wait_stable: bool, wait_status: Health | None, timeout_s: float, wait_nodes: int = 0) -> Call:
-    """When the wait times out, the engine still answers: with 408 or 200, and `timed_out` in both cases."""
+    """Build a cluster health request. If the wait times out, the response is 408 or 200 with `timed_out` set."""
     params: dict[str, str] = {}
     if wait_stable:
         params |= {
@@ -285,24 +293,27 @@ REMOVE_ARCHIVED = Call(
 
 
 def set_upgrade_mode(feature: str, *, on: bool) -> Call:
-    """`feature`: `ml` or `transform`. The engine answers once all its jobs have paused."""
+    """Build the request that sets upgrade mode for `ml` or `transform`. It returns once all jobs have paused."""
     path, params = f"/_{feature}/set_upgrade_mode", {"enabled": str(on).lower(), "timeout": f"{_PAUSE_S}s"}
     return Call("POST", path, params, patience_s=_PAUSE_S)
 
 
 def exclude_from_voting(by: str, node: str) -> Call:
-    """The engine answers once the node is out of the voting configuration. `by`: `node_names` or `node_ids`."""
+    """Build a voting exclusion request, which returns once the node has left the voting configuration.
+
+    `by` is `node_names` or `node_ids`.
+    """
     return Call("POST", "/_cluster/voting_config_exclusions", {by: node, "timeout": _VOTING_TIMEOUT}, empty=True)
 
 
 def exclude_from_voting_first(node: str) -> Call:
-    """The same for Elasticsearch 7.0 to 7.7."""
+    """Build a voting exclusion request for Elasticsearch 7.0 to 7.7."""
     path = f"/_cluster/voting_config_exclusions/{quote(node, safe='')}"
     return Call("POST", path, {"timeout": _VOTING_TIMEOUT}, empty=True)
 
 
 def explain(copy: ShardCopy, node: str | None) -> Call:
-    """`node`: the node that has the copy, or None if the copy is unassigned."""
+    """Build an allocation explain request. `node` is the shard copy's node, or None if it is unassigned."""
     body: dict[str, object] = {"index": copy.index, "shard": copy.shard, "primary": copy.primary}
     if node is not None:
         body["current_node"] = node
@@ -310,7 +321,10 @@ def explain(copy: ShardCopy, node: str | None) -> Call:
 
 
 def flush(*, synced: bool) -> Call:
-    """A synced flush answers 409 if someone is writing to a copy. This only means that this copy gets no mark."""
+    """Build a flush request.
+
+    A synced flush returns 409 if a shard copy is being written to, which only means that the copy gets no sync marker.
+    """
     path = "/_flush/synced" if synced else "/_flush"
     return Call("POST", path, answers=frozenset({409}), patience_s=_FLUSH_PATIENCE_S)
 
@@ -320,13 +334,13 @@ def index(name: str) -> Call:
 
 
 def marked_indices(pattern: str) -> Call:
-    """Return the note of Shardlift in the mappings of the indices that it has made."""
+    """Build the request for the `_meta` marker in the mappings of indices created by Shardlift."""
     fields = {"expand_wildcards": "all", "filter_path": "*.mappings._meta.shardlift"}
     return Call("GET", f"/{quote(pattern, safe=',*')}/_mapping", fields, master=True)
 
 
 def create_index(body: IndexBody) -> Call:
-    """If the engine gets the call twice, it answers 400 to the second one."""
+    """Build a create index request. A duplicate request fails with 400."""
     return Call("PUT", _index(body.name), body={"settings": body.settings, "mappings": body.mappings}, master=True)
 
 
@@ -339,7 +353,10 @@ def put_index_settings(name: str, settings: Mapping[str, object]) -> Call:
 
 
 def block_writes(name: str) -> Call:
-    """The engine waits about 30 s for writes that are under way. Then it answers, and says whether they have ended."""
+    """Build the request that adds a write block to an index.
+
+    The engine waits up to about 30 s for in-flight writes, and reports whether they have finished.
+    """
     return Call("PUT", f"{_index(name)}/_block/write", patience_s=_FLUSH_PATIENCE_S, master=True)
 
 
@@ -356,9 +373,9 @@ def count(name: str) -> Call:
 
 
 def reindex(old: str, new: str, per_second: int, *, types: bool) -> Call:
-    """Copy the documents that the new index lacks. `types`: the engine still has mapping types.
+    """Build a reindex request that copies only the documents missing from the new index.
 
-    An engine without the module `reindex` answers 400 or 405.
+    Set `types` if the engine still has mapping types. An engine without the reindex module returns 400 or 405.
     """
     dest: dict[str, object] = {"index": new, "op_type": "create", **({"type": "_doc"} if types else {})}
     params = {"wait_for_completion": "false", "slices": "auto", "requests_per_second": str(per_second)}
@@ -370,7 +387,7 @@ WRITE_TASKS = Call(
     "GET",
     "/_tasks",
     {
-        "actions": "indices:data/write/bulk[s]*",  # what a node does for one shard, for each kind of write
+        "actions": "indices:data/write/bulk[s]*",  # the shard-level action behind every kind of write
         "detailed": "true",
         "group_by": "none",
         "filter_path": join_fields("tasks.", ("node", "id", "description")) + ",node_failures.type",
@@ -394,7 +411,7 @@ def reindex_task(task: str) -> Call:
 
 
 def reindex_slices(task: str) -> Call:
-    """List the parts of a task that still run."""
+    """Build the request that lists the running slices of a reindex task."""
     params = {"parent_task_id": task, "actions": "*data/write/reindex", "detailed": "true", "group_by": "none"}
     return Call("GET", "/_tasks", {**params, "filter_path": "tasks.status"})
 
@@ -430,7 +447,7 @@ def modify_data_stream(actions: list[dict[str, object]]) -> Call:
 
 
 def first_page(old: str, size: int) -> Call:
-    """Open a scroll, and return its first documents."""
+    """Build the request that opens a scroll and returns its first page."""
     body = {"size": size, "sort": ["_doc"], "track_total_hits": True}
     return Call("POST", f"{_index(old)}/_search", {"scroll": _SCROLL}, body=body, patience_s=_FLUSH_PATIENCE_S)
 
@@ -448,7 +465,7 @@ def _index(name: str) -> str:
 
 
 def recoveries(fields: tuple[str, ...] = _RECOVERY_FIELDS, *, hidden_and_closed: bool) -> Call:
-    """List all recoveries of the present copies. Without `hidden_and_closed`, the engine omits hidden indices."""
+    """Build the request for the recoveries of existing shard copies. Hidden indices require `hidden_and_closed`."""
     params = {"filter_path": join_fields(_RECOVERY, fields)}
     if hidden_and_closed:
         params["expand_wildcards"] = "all"
@@ -456,7 +473,10 @@ def recoveries(fields: tuple[str, ...] = _RECOVERY_FIELDS, *, hidden_and_closed:
 
 
 def _without_state(*, metric: bool) -> dict[str, str]:
-    """`metric`: ask for a reroute's answer without the cluster state. Elasticsearch 9 has none, and logs the wish."""
+    """Return the parameter that omits the cluster state from a reroute response, if `metric` is true.
+
+    Elasticsearch 9 never returns the state, and logs any use of the parameter.
+    """
     return {"metric": "none"} if metric else {}
 
 
@@ -466,7 +486,10 @@ def retry_failed(*, metric: bool) -> Call:
 
 
 def moves(moves: tuple[Move, ...], *, dry_run: bool, metric: bool) -> Call:
-    """With `explain`, the engine answers 200 even if it refuses some moves, and starts the others."""
+    """Build a reroute request that moves shard copies.
+
+    Because of the explain parameter, the engine returns 200 even if it rejects some moves, and starts the others.
+    """
     commands = [
         {"move": {"index": one.index, "shard": one.shard, "from_node": one.source, "to_node": one.target}}
         for one in moves

@@ -21,7 +21,7 @@ from shardlift.model.cluster_objects import Body, ClusterObjects, IndexLinks, Ob
 
 T = TypeVar("T")
 
-_PATIENCE_S = 50.0  # a master builds the mappings of all indices, though the filter drops them
+_PATIENCE_S = 50.0  # the master serializes all mappings, even though the filter drops them
 _REFUSALS = frozenset({400, 404, 405, 409, 500})  # every other node would respond in the same way
 _SEARCH_SIZE_MAX = 10_000
 _STATE_FIELDS = (
@@ -47,7 +47,10 @@ ISM_MANAGED = Call("GET", "/_plugins/_ism/explain", {"size": str(_SEARCH_SIZE_MA
 
 
 class RestObjects:
-    """Implements `engine.protocol.Objects`. `closed_count`: whether a call may include closed indices."""
+    """REST implementation of `engine.protocol.Objects`.
+
+    The callback passed to the constructor reports whether requests may include closed indices.
+    """
 
     def __init__(self, ask: Ask, closed_count: Callable[[], Awaitable[bool]]) -> None:
         self._ask = ask
@@ -59,7 +62,7 @@ class RestObjects:
         async def if_readable(call: Call, read: Callable[[Json], T], what: str) -> T | None:
             try:
                 return await self._ask(call, read)
-            except EngineError:  # usually 403, but ISM's own index may be what the disaster has damaged
+            except EngineError:  # usually 403, but the ISM index itself may be damaged
                 unreadable.append(what)
                 return None
 
@@ -115,7 +118,7 @@ def refusal_reason(body: Json) -> str:
 
 
 def objects_of(state: Json) -> ClusterObjects:
-    """Read the cluster state's metadata. Aliases get only their names."""
+    """Parse the objects in the cluster state metadata, which has alias names but no alias definitions."""
     metadata = state.get("metadata", {})
     indices, streams = metadata.get("indices", {}), metadata.get("data_stream", {})
     aliases = {name: dict.fromkeys(one["aliases"]) for name, one in indices.items() if one.get("aliases")}
@@ -134,7 +137,10 @@ def objects_of(state: Json) -> ClusterObjects:
 
 
 def _definitions(metadata: Json) -> dict[ObjectKind, Mapping[str, Body]]:
-    """An ILM policy's entry also has the credentials of its author. Only `policy` is kept."""
+    """Return the object definitions by kind and name.
+
+    Only `policy` is kept from an ILM entry, because the entry also contains its author's credentials.
+    """
     policies = metadata.get("index_lifecycle", {}).get("policies", {})
     found = {
         ObjectKind.STORED_SCRIPT: {name: {"script": one} for name, one in metadata.get("stored_scripts", {}).items()},
@@ -170,10 +176,10 @@ def ism_policies(body: Json) -> dict[str, Body]:
 
 
 def ism_managed(body: Json) -> dict[str, str]:
-    """The response has a count beside its indices."""
+    """Return the ISM policy ID of each managed index, ignoring the total count in the response."""
     return {name: one["policy_id"] for name, one in body.items() if isinstance(one, dict) and one.get("policy_id")}
 
 
 def ism_failure(body: Json) -> str:
-    """ISM responds with 200 even if it has changed nothing."""
+    """Return the failure reasons in an ISM response, whose status is 200 even if nothing changed."""
     return "; ".join(one["reason"] for one in body["failed_indices"])

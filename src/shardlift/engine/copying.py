@@ -1,4 +1,4 @@
-"""Copies documents from index to index through this process, for engines without the module `reindex`."""
+"""Client-side reindexing, for engines without the reindex module."""
 
 from __future__ import annotations
 
@@ -15,14 +15,17 @@ from shardlift.errors import EngineError
 from shardlift.model import ReindexTask
 
 _PAGE = 500
-_REQUEST_MAX = 10 << 20  # bytes; engines refuse requests of more than 100 MB by default
-_DONE = frozenset({200, 201, 409})  # 409: the document is there already
+_REQUEST_MAX = 10 << 20  # bytes; by default, engines reject requests over 100 MB
+_DONE = frozenset({200, 201, 409})  # 409: the document already exists
 _BUSY = 429
-_PAUSES_S = (1.0, 5.0, 20.0, 60.0)  # while a node is too busy for a page
+_PAUSES_S = (1.0, 5.0, 20.0, 60.0)  # backoff while a node is too busy to accept a bulk request
 
 
 class Copying:
-    """Copies in the background, at most `per_second` documents. That limit may change. `state`: the progress."""
+    """A background task that copies documents from one index to another.
+
+    `per_second` is the rate limit in documents, and can be changed while the task runs. `state` reports the progress.
+    """
 
     def __init__(self, transport: Transport, old: str, new: str, per_second: int) -> None:
         self._transport = transport
@@ -33,7 +36,7 @@ class Copying:
         self._work = asyncio.create_task(self._run())
 
     async def stop(self) -> None:
-        """End it, and wait until it writes nothing more."""
+        """Cancel the reindex and wait until it has stopped writing."""
         self._work.cancel()
         with suppress(asyncio.CancelledError):
             await self._work
@@ -43,7 +46,7 @@ class Copying:
         failure = ""
         try:
             page = await self._transport.ask(calls.first_page(self._old, _PAGE))
-            while hits := page["hits"]["hits"]:  # ends with the last page
+            while hits := page["hits"]["hits"]:  # an empty page ends the scroll
                 for lines in _requests(hits):
                     await self._create(lines)
                 copied = self.state.copied + len(hits)
@@ -57,7 +60,7 @@ class Copying:
         self.state = replace(self.state, running=False, failure=failure)
 
     async def _create(self, lines: str) -> None:
-        """Create the documents that the new index lacks. Raises EngineError if it refuses one."""
+        """Create the documents missing from the new index. Raises EngineError if a document is rejected."""
         failed: list[dict[str, Any]] = []
         for pause_s in _PAUSES_S:
             answer = await self._transport.ask(calls.create_documents(self.new, lines))
@@ -71,7 +74,7 @@ class Copying:
 
 
 def _requests(hits: list[dict[str, Any]]) -> Iterator[str]:
-    """Yield the bodies of the requests that create these documents. A large document has one of its own."""
+    """Yield bulk request bodies that create the documents. An oversized document gets its own request."""
     body = ""
     for hit in hits:
         routing = {"routing": hit["_routing"]} if "_routing" in hit else {}

@@ -1,6 +1,6 @@
-"""What the engine's allocation deciders say, from `_cluster/allocation/explain` and `_cluster/reroute`. Pure.
+"""Pure parsers for the allocation decisions from `_cluster/allocation/explain` and `_cluster/reroute`.
 
-Each function that reads JSON raises LookupError, TypeError or ValueError if it has another shape than expected.
+The parsers raise LookupError, TypeError or ValueError if the JSON has an unexpected structure.
 """
 
 from __future__ import annotations
@@ -16,11 +16,15 @@ _FILTER = re.compile(r'filters \[([\w.-]{1,200}):"[^"]{0,10000}"\]')
 
 
 def explanation(copy: ShardCopy, body: Json) -> Explanation:
-    """Read `_cluster/allocation/explain`. If the copy can remain, the answer says whether it can be rebalanced away."""
+    """Parse a `_cluster/allocation/explain` response.
+
+    If the shard copy can remain on its node, the result reports whether it can be rebalanced to another node.
+    """
     word = body.get("can_move_to_other_node") or body.get("can_allocate") or body.get("can_rebalance_to_other_node")
     decisions = tuple(_decisions(body))
     if word is None:
-        # The engine does not explain a copy that moves. If it relocates, it can move. If it initializes, ask later.
+        # The engine does not explain a copy in transit. A relocating copy can move, and an initializing one must be
+        # checked again later.
         moving = body["current_state"] == "relocating"
         word = "yes" if moving else "throttled"
         decisions += (Decision("in_progress", "YES" if moving else "THROTTLE", body.get("explanation", "")),)
@@ -28,7 +32,7 @@ def explanation(copy: ShardCopy, body: Json) -> Explanation:
 
 
 def move_verdicts(moves: Iterable[Move], body: Json) -> tuple[MoveVerdict, ...]:
-    """Read `_cluster/reroute?explain`. It has one explanation for each move, in the same order."""
+    """Parse a `_cluster/reroute?explain` response, which has one explanation per move, in request order."""
     explanations = body.get("explanations", ())
     return tuple(_verdict(move, entry) for move, entry in zip(moves, explanations, strict=True))
 
@@ -44,7 +48,10 @@ def _verdict(move: Move, entry: Json) -> MoveVerdict:
 
 
 def _decisions(body: Json) -> Iterator[Decision]:
-    """Yield why the copy cannot stay, then the cluster-wide reasons, then those of each node. The engine omits YES."""
+    """Yield the allocation decisions for the current node, the cluster and the other nodes, in that order.
+
+    The engine omits YES decisions.
+    """
     here = body.get("current_node", {}).get("name")
     for entry in body.get("can_remain_decisions", ()):
         yield _decision(entry, here)
@@ -60,7 +67,10 @@ def _decision(entry: Json, node: str | None) -> Decision:
 
 
 def setting_behind(decision: Decision) -> str:
-    """Return the setting that the engine names in its objection, or nothing. Of several filters, only their prefix."""
+    """Return the setting mentioned in an allocation decision, or an empty string.
+
+    If the decision lists several filters, return only their common prefix.
+    """
     setting = _SETTING.search(decision.explanation)
     if setting is None:
         return ""

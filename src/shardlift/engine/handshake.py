@@ -1,4 +1,4 @@
-"""Reads in a TLS handshake when the certificates of a cluster expire. OpenSearch tells that only to administrators."""
+"""Reads certificate expiry dates from TLS handshakes, because OpenSearch reports them only to administrators."""
 
 from __future__ import annotations
 
@@ -21,9 +21,9 @@ _ONE_S, _ALL_S = 3.0, 10.0
 async def served_until(
     urls: Iterable[str], tls: ssl.SSLContext | None, relay: Relay | None = None
 ) -> dict[str, datetime]:
-    """Return the end of each certificate, by URL. Omits plain HTTP, and servers that do not answer in time.
+    """Return the certificate expiry date for each URL, omitting plain HTTP and servers that time out.
 
-    This sends nothing after the handshake, and so no login.
+    Nothing is sent after the handshake, so the credentials are not exposed.
     """
     left = (url for url in urls if url.startswith("https:"))
     found: dict[str, datetime] = {}
@@ -42,7 +42,10 @@ async def served_until(
 
 
 async def _served(url: str, tls: ssl.SSLContext | None, relay: Relay | None) -> bytes:
-    """Try `tls` first, because a server may want its client certificate. But it refuses an expired certificate."""
+    """Fetch the server certificate, retrying without verification if it is invalid, for example expired.
+
+    The `tls` context is tried first, because the server may require its client certificate.
+    """
     try:
         return await _handshake(url, tls, relay)
     except ssl.SSLCertVerificationError:

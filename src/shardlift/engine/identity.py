@@ -1,8 +1,8 @@
-"""Recognizes the nodes of a cluster, by the id that the engine gave the cluster.
+"""Verification that nodes belong to the expected cluster, based on the cluster UUID.
 
-A node that has lost its data or its configuration can form a cluster of its own, at its old address. Its answers would
-be wrong, and our settings useless there. So each node must say its cluster before the first call, and again after each
-silence in which it could have restarted.
+A node that has lost its data or configuration can form a separate cluster at its old address. Its responses would be
+wrong, and settings sent to it would have no effect. Each node's cluster UUID is therefore checked before the first
+request, and again after any gap long enough for a restart.
 """
 
 from __future__ import annotations
@@ -15,15 +15,16 @@ from typing import Any
 from shardlift.engine import calls
 from shardlift.errors import EngineError, may_pass
 
-_RESTART_S = 2.0  # no engine starts in less time
+_RESTART_S = 2.0  # no engine starts faster than this
 _TIMEOUT_S = 3.0
-_NO_CLUSTER = "_na_"  # what a node says until it has joined one
+_NO_CLUSTER = "_na_"  # reported by a node that has not joined a cluster yet
 
 
 class Identity:
-    """Which nodes belong to the cluster. `send` makes one call to one node, and raises CallError.
+    """Tracks which nodes belong to the cluster.
 
-    Without `cluster_uuid`, the cluster is the one that most nodes name.
+    `send` sends one request to one node and raises CallError on failure. If no cluster UUID is given, the one reported
+    by the most nodes is used.
     """
 
     def __init__(self, nodes: tuple[str, ...], send: Callable[..., Awaitable[Any]], cluster_uuid: str | None) -> None:
@@ -34,29 +35,29 @@ class Identity:
         self._answered_s: dict[str, float] = {}
 
     async def cluster_uuid(self) -> str | None:
-        """Return the id of the cluster, None while no node says it. Raises EngineError if the nodes disagree."""
+        """Return the cluster UUID, or None if no node reports it. Raises EngineError if the nodes disagree."""
         async with self._learning:
             if self._cluster is None:
                 self._cluster = await self._learn()
         return self._cluster
 
     async def is_stray(self, node: str) -> bool:
-        """Return whether this node answers, and says that it belongs to another cluster."""
+        """Return whether the node is reachable but reports a different cluster UUID."""
         return await self._named_by(node) not in {None, _NO_CLUSTER, await self.cluster_uuid()}
 
     def answered(self, node: str) -> None:
-        """Note that a node of the cluster has answered."""
+        """Record the time of a cluster member's latest response."""
         self._answered_s[node] = asyncio.get_running_loop().time()
 
     async def require(self, node: str, timeout_s: float) -> None:
-        """Raise CallError unless the node belongs to the cluster, or may not say it."""
+        """Raise CallError unless the node belongs to the cluster, or the account cannot read the cluster UUID."""
         if self._is_known(node) or (wanted := await self.cluster_uuid()) is None or self._is_known(node):
             return
         try:
             found = _cluster_in(await self._send(node, calls.IDENTITY, timeout_s=timeout_s))
         except calls.CallError as error:
             if not may_pass(error.status):
-                return  # the login may not read it
+                return  # the account is not allowed to read the UUID
             raise
         if found not in {None, wanted}:
             state = (
@@ -68,11 +69,11 @@ class Identity:
         self.answered(node)
 
     def _is_known(self, node: str) -> bool:
-        """Return whether the node has answered so lately that it cannot have restarted."""
+        """Return whether the node responded too recently to have restarted since."""
         return asyncio.get_running_loop().time() - self._answered_s.get(node, -_RESTART_S) < _RESTART_S
 
     async def _learn(self) -> str | None:
-        """Ask all nodes, but wait for no other one once more than half of them name the same cluster."""
+        """Query all nodes for their cluster UUID, returning as soon as a majority agrees."""
         named: dict[str, str] = {}
 
         async def ask(node: str) -> None:
@@ -97,7 +98,7 @@ class Identity:
         return cluster
 
     async def _named_by(self, node: str) -> str | None:
-        """Return the cluster that the node names, None if it does not answer or may not say it."""
+        """Return the cluster UUID that the node reports, or None if it is unreachable or denies access."""
         try:
             return _cluster_in(await self._send(node, calls.IDENTITY, timeout_s=_TIMEOUT_S))
         except calls.CallError:
@@ -110,7 +111,7 @@ def _cluster_in(answer: object) -> str | None:
 
 
 def _most_named(clusters: Mapping[str, str]) -> str | None:
-    """Return the cluster that most nodes name. Raises EngineError if two have equally many."""
+    """Return the cluster UUID reported by the most nodes. Raises EngineError on a tie."""
     counts = Counter(clusters.values()).most_common(2)
     if len(counts) > 1 and counts[0][1] == counts[1][1]:
         one, other = (next(node for node, found in clusters.items() if found == cluster) for cluster, _ in counts)

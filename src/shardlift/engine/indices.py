@@ -1,4 +1,4 @@
-"""The calls of `engine.protocol.Indices` on a real cluster."""
+"""Index operations on a real cluster."""
 
 from __future__ import annotations
 
@@ -19,16 +19,17 @@ from shardlift.text.printed import request
 
 _STATUS_REFUSED = 400
 _FIRST_BLOCK = Version(7, 9, 0)  # `_block/write`, which waits for writes; OpenSearch has always had it
-_WRITES_S = 30.0  # as long as the engine itself waits for writes
+_WRITES_S = 30.0  # matches the engine's own timeout for in-flight writes
 _LOOK_S = 0.2
 _SAMPLE_SIZE = 10
-_MADE = "rebuilt-*,.rebuilt-*"  # as `planning.reindexing.new_name`
+_MADE = "rebuilt-*,.rebuilt-*"  # matches the names from `planning.reindexing.new_name`
 
 
 class RestIndices:
-    """Implements `engine.protocol.Indices`.
+    """REST implementation of `engine.protocol.Indices`.
 
-    The minimal distributions have no `_reindex`. Then this process copies the documents itself, until it ends.
+    Minimal distributions have no `_reindex`. For those, documents are copied client-side, and copying stops if this
+    process exits.
     """
 
     def __init__(self, transport: Transport) -> None:
@@ -46,7 +47,7 @@ class RestIndices:
     async def create(self, body: IndexBody) -> None:
         try:
             await self._transport.ask(calls.create_index(body))
-        except EngineError as error:  # the engine may get a call twice, if its first answer is lost
+        except EngineError as error:  # the request may be sent twice if the first response is lost
             if error.status != _STATUS_REFUSED or "already_exists" not in error.message:
                 raise
 
@@ -63,14 +64,14 @@ class RestIndices:
             waited = False
         else:
             answer = await self._transport.ask(calls.block_writes(name))
-            waited = bool(answer.get("indices"))  # it does not wait if the index had the block before
+            waited = bool(answer.get("indices"))  # the engine does not wait if the index was already blocked
         if not answer["acknowledged"] or not all(one["blocked"] for one in answer.get("indices", ())):
             raise EngineError(f"the engine did not confirm the write block on {name} for every shard")
         if not waited:
             await self._writes_end(name)
 
     async def _writes_end(self, name: str) -> None:
-        """Wait for the writes that passed the check for blocks before all nodes knew of this one."""
+        """Wait for in-flight writes that were accepted before the write block reached all nodes."""
         clock = asyncio.get_running_loop().time
         end_s = clock() + _WRITES_S
         left, overdue = await self._writes(name), False
@@ -128,7 +129,7 @@ class RestIndices:
         if own is not None:
             return own
         found = await self._transport.ask(calls.REINDEX_TASKS)
-        if "node_failures" in found:  # a task there may still copy
+        if "node_failures" in found:  # a reindex task may still be running on the failed node
             raise EngineError("GET /_tasks: a node did not list its tasks")
         return parse.reindex_into(found, new)
 
@@ -164,7 +165,7 @@ class RestIndices:
 
     async def rollover(self, name: str, index: str) -> None:
         if await self.rolled_over_ms(index) is None:
-            # The engine makes one more index at each call. So if the answer is lost, nobody may ask another node.
+            # Every rollover creates an index, so never retry on another node if the response is lost.
             node = self._transport.order()[0]
             await self._transport.ask_node(node, calls.rollover(name), timeout_s=self._transport.timeout_s)
 
@@ -178,7 +179,7 @@ class RestIndices:
         )
 
     async def close(self) -> None:
-        """End the copying that this process does."""
+        """Stop all client-side reindex tasks."""
         for one in self._own.values():
             await one.stop()
 
@@ -198,7 +199,7 @@ def stored_documents_call(name: str) -> calls.Call:
 
 
 def stored_documents(body: Json) -> dict[str, int]:
-    """Return the documents of each active primary. The statistics omit shards that are unassigned or failed."""
+    """Return the document count of each active primary. The statistics omit unassigned and failed shards."""
     return {
         shard: copy["docs"]["count"]
         for index in body.get("indices", {}).values()

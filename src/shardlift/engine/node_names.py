@@ -11,7 +11,10 @@ from typing import Any
 
 
 class NodeNames:
-    """`ids`: the engine's node ID for each stored name. `renamed`: the reported name, where it was seen to differ."""
+    """A mapping between stored node names and the names that the engine reports.
+
+    `ids` maps each stored name to its node ID. `renamed` maps it to the reported name, if that is known to differ.
+    """
 
     def __init__(self, ids: Mapping[str, str]) -> None:
         self.ids = dict(ids)
@@ -26,7 +29,7 @@ class NodeNames:
         reported = {entry["name"] for entry in entries.values()}
         for name, node_id in self.ids.items():
             entry = entries.get(node_id)
-            if name in reported:  # a node that has the name is that node, even with a new ID
+            if name in reported:  # a matching name takes precedence, even if the node ID has changed
                 self.renamed.pop(name, None)
             elif entry is not None and entry["name"] not in self.ids:
                 self.renamed[name], entry["name"] = entry["name"], name

@@ -1,6 +1,6 @@
-"""The engine's JSON, turned into model values. Pure.
+"""Pure functions that convert the engine's JSON responses to model objects.
 
-Each function raises LookupError, TypeError or ValueError if the JSON has another shape than expected.
+They raise LookupError, TypeError or ValueError if the JSON has an unexpected structure.
 """
 
 from __future__ import annotations
@@ -32,16 +32,16 @@ from shardlift.model.readiness import DataMount
 
 Json = Any
 
-_LOWEST_ELASTICSEARCH_MAJOR = 6  # OpenSearch began anew at 1; Elasticsearch below 6.8 is out of our range
+_LOWEST_ELASTICSEARCH_MAJOR = 6  # OpenSearch restarted at 1; Elasticsearch before 6.8 is unsupported
 
 
 def engine_of(version: Version) -> EngineKind:
-    """Return the engine that has this version. No version belongs to both engines."""
+    """Infer the engine from a version number. The supported version ranges do not overlap."""
     return EngineKind.ELASTICSEARCH if version.major >= _LOWEST_ELASTICSEARCH_MAJOR else EngineKind.OPENSEARCH
 
 
 def node_names(state: Json) -> dict[str, str]:
-    """Return node names by node id, from a cluster state with `nodes`."""
+    """Return the node names by node ID, from the nodes section of a cluster state."""
     return {node_id: node["name"] for node_id, node in state.get("nodes", {}).items()}
 
 
@@ -52,15 +52,15 @@ def elected(state: Json) -> str | None:
 
 
 def versions(info: Json) -> frozenset[Version]:
-    """Return the versions that run in the cluster, from `/_nodes`."""
+    """Return the distinct node versions in a `/_nodes` response."""
     return frozenset(Version.parse(node["version"]) for node in info["nodes"].values())
 
 
 def members(state: Json, info: Json) -> tuple[NodeSeen, ...]:
-    """Return the nodes in the master's list, with the details that each node reports of itself, sorted by name.
+    """Return the nodes in the cluster state with their `/_nodes` details, sorted by name.
 
-    We omit a node that did not answer `/_nodes`, because it is leaving or hangs. Its version is unknown, so it must
-    not look like an upgraded node.
+    A node that did not respond to `/_nodes` is leaving or hung. It is omitted because its version is unknown, and it
+    must not be mistaken for an upgraded node.
     """
     own = info["nodes"]
     seen = (_member(node_id, entry, own[node_id]) for node_id, entry in state["nodes"].items() if node_id in own)
@@ -92,9 +92,9 @@ def _member(node_id: str, entry: Json, own: Json) -> NodeSeen:
 
 
 def places(info: Json) -> dict[str, tuple[str, int, Mapping[str, str]]]:
-    """Return the published HTTP address of each node, its process id and its folders, by node name.
+    """Return each node's published HTTP address, process ID and directories, by node name.
 
-    An address may begin with a host name: `node-1/10.0.0.1:9200`.
+    The engine may prefix an address with a host name, as in `node-1/10.0.0.1:9200`.
     """
     found: dict[str, tuple[str, int, Mapping[str, str]]] = {}
     for node in info["nodes"].values():
@@ -105,7 +105,7 @@ def places(info: Json) -> dict[str, tuple[str, int, Mapping[str, str]]]:
 
 
 def started_by_image(info: Json) -> frozenset[str]:
-    """Return the nodes that are the first process of a container, or that a vendor's entrypoint has started."""
+    """Return the nodes that run as PID 1 or were started by the entrypoint of a vendor's container image."""
     return frozenset(
         node["name"]
         for node in info.get("nodes", {}).values()
@@ -115,7 +115,7 @@ def started_by_image(info: Json) -> frozenset[str]:
 
 
 def data_mounts(stats: Json) -> dict[str, tuple[DataMount, ...]]:
-    """Return the file system of each data path, by node name. The engine writes a mount as `/ (overlay)`."""
+    """Return the file system of each data path, by node name. The engine formats mounts as `/ (overlay)`."""
     return {
         str(node["name"]): tuple(
             DataMount(one["path"], one["mount"].rpartition(" (")[0], one["type"])
@@ -125,23 +125,23 @@ def data_mounts(stats: Json) -> dict[str, tuple[DataMount, ...]]:
     }
 
 
-# Elasticsearch 7.10 reports this version for an OpenSearch 1.x node in its cluster, because that node pretends it.
+# OpenSearch 1.x nodes advertise this version to Elasticsearch 7.10 nodes in the same cluster.
 _DISGUISE = Version(7, 10, 2)
 
 
 def disguised(nodes: tuple[NodeSeen, ...]) -> tuple[str, ...]:
-    """Return the names of the nodes that may pretend another version. Only they themselves report the real one."""
+    """Return the nodes that may be advertising a compatibility version. Query them directly for the real one."""
     return tuple(node.name for node in nodes if node.version == _DISGUISE)
 
 
 def with_own_versions(nodes: tuple[NodeSeen, ...], own: Mapping[str, Version | None]) -> tuple[NodeSeen, ...]:
-    """Return the nodes with the versions that they reported themselves. Omits nodes that did not answer (None)."""
+    """Return the nodes with their self-reported versions, omitting those that did not respond (None)."""
     seen = ((node, own.get(node.name, node.version)) for node in nodes)
     return tuple(replace(node, version=its, engine=engine_of(its)) for node, its in seen if its is not None)
 
 
 def with_load(nodes: tuple[NodeSeen, ...], stats: Json) -> tuple[NodeSeen, ...]:
-    """Return the nodes with the disk and load figures that `/_nodes/stats` has."""
+    """Return the nodes with disk and load statistics from `/_nodes/stats`."""
     found = stats.get("nodes", {})
     return tuple(_loaded(node, found.get(node.id, {})) for node in nodes)
 
@@ -167,13 +167,13 @@ def _loaded(node: NodeSeen, stats: Json) -> NodeSeen:
 
 
 def with_processors(nodes: tuple[NodeSeen, ...], info: Json) -> tuple[NodeSeen, ...]:
-    """Return the nodes with the number of processors that each engine uses, from `/_nodes/os`."""
+    """Return the nodes with their processor counts from `/_nodes/os`."""
     found = info.get("nodes", {})
     return tuple(replace(node, processors=_processors(_at(found.get(node.id, {}), "os"))) for node in nodes)
 
 
 def configured(info: Json, key: str) -> dict[str, str | None]:
-    """Return the value of the key by node name, from `/_nodes/settings?flat_settings=true`. None: it is not set."""
+    """Return a setting's value on each node, or None where unset, from `/_nodes/settings?flat_settings=true`."""
     found = {node["name"]: _at(node, "settings").get(key) for node in info["nodes"].values()}
     return {name: None if value is None else str(value) for name, value in found.items()}
 
@@ -183,7 +183,7 @@ def _processors(os: Mapping[str, Any]) -> int | None:
 
 
 def _at(value: Json, *path: str) -> Mapping[str, Any]:
-    """Return the object at the path. Empty if the engine has omitted it."""
+    """Return the nested JSON object at the given path, or an empty mapping if it is missing."""
     for key in path:
         value = value.get(key) if isinstance(value, Mapping) else None
     return value if isinstance(value, Mapping) else {}
@@ -195,19 +195,19 @@ def _sum(figures: Iterable[int | None]) -> int | None:
 
 
 def _known(value: object) -> int | None:
-    """Return a figure, or None if it is unknown. Engines write -1 for a figure that their platform does not have."""
+    """Return a metric's value, or None if it is unknown. Engines report -1 if the platform does not provide it."""
     return value if isinstance(value, int) and value >= 0 else None
 
 
-_OPENSEARCH_MASK = 0x08000000  # set in OpenSearch's version ids, so that they sort above every Elasticsearch id
-_FIRST_INDEX_VERSION = 8_500_000  # Elasticsearch 8.9 and later number index formats apart from releases
+_OPENSEARCH_MASK = 0x08000000  # set in OpenSearch version IDs so that they sort above all Elasticsearch IDs
+_FIRST_INDEX_VERSION = 8_500_000  # Elasticsearch 8.9 and later number index formats independently of releases
 
 
 def created(version_id: object) -> tuple[EngineKind, Version] | None:
-    """Return the engine and version of `index.version.created`, a decimal id such as 7100299 or 136408127.
+    """Decode an `index.version.created` ID, such as 7100299 or 136408127, into an engine and a version.
 
-    An id has two digits each for major, minor, patch and build. From Elasticsearch 8.9 on it is an index format number,
-    which contains only the major version. Then minor and patch are 0.
+    An ID has two digits each for major, minor, patch and build. Since Elasticsearch 8.9 it is an index format number
+    that encodes only the major version, so minor and patch are returned as 0.
     """
     try:
         number = int(str(version_id))
@@ -231,7 +231,7 @@ def indices(state: Json) -> tuple[IndexSeen, ...]:
 
 def _index(name: str, entry: Json) -> IndexSeen:
     settings = {key: flat_value(value) for key, value in entry["settings"].items()}
-    # Elasticsearch treats an index that it has imported as an archive like one of a newer version.
+    # Elasticsearch treats an imported archive index as if a newer version had created it.
     origin = created(settings.get("index.version.compatibility", settings.get("index.version.created")))
     return IndexSeen(
         name=name,
@@ -246,7 +246,7 @@ def _index(name: str, entry: Json) -> IndexSeen:
 
 
 def flat_value(value: object) -> str:
-    """Return a setting as a string. Commas separate the items of a list."""
+    """Convert a setting value to a string, joining list items with commas."""
     if isinstance(value, list):
         return ",".join(str(item) for item in value)
     if isinstance(value, bool):
@@ -255,9 +255,9 @@ def flat_value(value: object) -> str:
 
 
 def copies(state: Json) -> tuple[ShardCopy, ...]:
-    """Return every copy in the master's routing table, sorted by index and shard, primaries first.
+    """Return all shard copies in the routing table, sorted by index and shard, with primaries first.
 
-    A relocating copy appears once, on its source. The target is in `relocating_to`.
+    A relocating copy appears once, on its source node. Its target is in `relocating_to`.
     """
     names = node_names(state)
     found = [
@@ -285,11 +285,11 @@ def _copy(index: str, shard: int, entry: Json, names: Mapping[str, str]) -> Shar
 
 
 Sizes = Mapping[tuple[str, int, str], int]
-"""Bytes by index, shard and node id. A node has at most one copy of a shard."""
+"""Shard sizes in bytes, keyed by index, shard and node ID. A node has at most one copy of a shard."""
 
 
 def sizes(stats: Json) -> Sizes:
-    """Return the sizes of all copies in `_nodes/stats?level=shards`. Omits copies without a size."""
+    """Return the shard sizes from `_nodes/stats?level=shards`, omitting copies without a size."""
     return {
         (index, int(number), node_id): copy["store"]["size_in_bytes"]
         for node_id, node in stats.get("nodes", {}).items()
@@ -301,7 +301,7 @@ def sizes(stats: Json) -> Sizes:
 
 
 def with_sizes(found: tuple[ShardCopy, ...], node_ids: Mapping[str, str], known: Sizes) -> tuple[ShardCopy, ...]:
-    """Return the copies with their sizes. `node_ids`: ids by node name."""
+    """Return the shard copies with their sizes filled in. `node_ids` maps node names to IDs."""
     return tuple(
         replace(copy, size_bytes=known.get((copy.index, copy.shard, node_ids.get(copy.node or "", ""))))
         for copy in found
@@ -325,7 +325,7 @@ def health(body: Json) -> HealthSeen:
     )
 
 
-# The defaults that rules and dry run need. An engine has a thousand.
+# The defaults that the rules and the dry run need, out of about a thousand.
 _DEFAULTS = (
     "cluster.routing.",
     "cluster.max_shards_per_",
@@ -335,36 +335,36 @@ _DEFAULTS = (
 
 
 def settings(body: Json) -> ClusterSettings:
-    """Read `_cluster/settings?flat_settings=true`."""
+    """Parse a `_cluster/settings?flat_settings=true` response."""
     return ClusterSettings(*(_flat(body[name]) for name in ("persistent", "transient")))
 
 
 def all_settings(body: Json) -> ClusterSettings:
-    """Read the same with `include_defaults=true` and a filter, which can remove empty layers."""
+    """Parse flat cluster settings requested with `include_defaults=true`. The filter may remove empty layers."""
     defaults = {key: value for key, value in _flat(body["defaults"]).items() if key.startswith(_DEFAULTS)}
     return ClusterSettings(_flat(body.get("persistent", {})), _flat(body.get("transient", {})), defaults)
 
 
 def file_settings(info: Json) -> dict[str, str]:
-    """Read `/_nodes/{one node}/settings?flat_settings=true`."""
+    """Parse a `/_nodes/NODE/settings?flat_settings=true` response for a single node."""
     return _flat(
         {key: value for node in info.get("nodes", {}).values() for key, value in _at(node, "settings").items()}
     )
 
 
 def with_masters_file(found: ClusterSettings, file: Mapping[str, str]) -> ClusterSettings:
-    """Return the settings with the awareness of the master's configuration file among the defaults."""
+    """Merge the awareness settings from the master's configuration file into the cluster's defaults."""
     aware = {key: value for key, value in file.items() if key.startswith(AWARENESS)}
     return replace(found, defaults={**found.defaults, **aware})
 
 
 def _flat(layer: Json) -> dict[str, str]:
-    # 6.8 writes the text [] for an empty list among the defaults.
+    # In its defaults, 6.8 reports an empty list as the string "[]".
     return {key: "" if value == "[]" else flat_value(value) for key, value in layer.items()}
 
 
 def voting(state: Json) -> VotingSeen | None:
-    """Read a cluster state's metadata. None if the engine has no voting configuration (6.8)."""
+    """Parse the voting configuration in the cluster state metadata. Return None if there is none (6.8)."""
     found = state.get("metadata", {}).get("cluster_coordination")
     if found is None or "last_committed_config" not in found:
         return None
@@ -378,9 +378,9 @@ _JOBS = {"ml": "xpack/ml/", "transform": "data_frame/transforms"}
 
 
 def jobs(state: Json) -> frozenset[str]:
-    """Return which of machine learning and transforms work now, from a cluster state's metadata."""
+    """Return which of machine learning and transforms have running jobs, from the cluster state metadata."""
     metadata = state.get("metadata", {})
-    # `task` is an object. Its only key is the name.
+    # `task` is an object whose only key is the task name.
     tasks = [name for one in _at(metadata, "persistent_tasks").get("tasks", ()) for name in _at(one, "task")]
     return frozenset(
         feature
@@ -390,12 +390,12 @@ def jobs(state: Json) -> frozenset[str]:
 
 
 def running_snapshots(body: Json) -> int:
-    """Count the running snapshots in `_snapshot/_status`. A filter removes an empty list."""
+    """Count the running snapshots in `_snapshot/_status`. `filter_path` omits the list if it is empty."""
     return len(body.get("snapshots", ()))
 
 
 def running_work(body: Json) -> tuple[str, ...] | None:
-    """Return the tasks in `_tasks?group_by=none` that no other task has started. None if a node did not answer."""
+    """Return the top-level tasks in `_tasks?group_by=none`, or None if a node did not respond."""
     if body.get("node_failures"):
         return None
     own = (task for task in body.get("tasks", ()) if "parent_task_id" not in task)
@@ -403,19 +403,19 @@ def running_work(body: Json) -> tuple[str, ...] | None:
 
 
 def dangling(body: Json) -> tuple[str, ...] | None:
-    """Return the dangling indices in `_dangling`. None if a node did not answer."""
+    """Return the names of the dangling indices, or None if a node did not respond."""
     if body.get("_nodes", {}).get("failed"):
         return None
     return tuple(sorted({entry["index_name"] for entry in body.get("dangling_indices", ())}))
 
 
 def leaving(state: Json) -> frozenset[str]:
-    """Return the ids of nodes that someone has registered for a shutdown, from a cluster state's metadata."""
+    """Return the IDs of the nodes registered for shutdown in the cluster state metadata."""
     return frozenset(_node_ids(state.get("metadata", {}).get("node_shutdown")))
 
 
 def _node_ids(value: Json) -> Iterator[str]:
-    # Search at any depth, because versions of 7 and 8 have different layouts.
+    # Search recursively, because the structure differs among 7.x and 8.x releases.
     if isinstance(value, Mapping):
         if "node_id" in value:
             yield str(value["node_id"])
@@ -427,9 +427,9 @@ def _node_ids(value: Json) -> Iterator[str]:
 
 
 def client_requests(body: Json) -> int:
-    """Count the requests of clients that the node works on, from `_tasks?group_by=none`.
+    """Count a node's in-flight client requests, from `_tasks?group_by=none`.
 
-    This omits requests with a parent. Other nodes send them for their own clients, for as long as the node has shards.
+    Child tasks are excluded, because other nodes keep sending them for their own clients while the node has shards.
     """
     return sum(1 for task in body.get("tasks", ()) if "parent_task_id" not in task)
 
@@ -462,7 +462,7 @@ def _retained(node_id: str, index: str, shard: int, copy: Json, now_ms: int | No
 
 
 def recoveries(body: Json) -> tuple[Recovery, ...]:
-    """Return the peer recoveries in `_recovery`. Reused bytes do not count, because nobody copied them."""
+    """Parse the peer recoveries in a recovery API response. Reused bytes were not copied, so they are excluded."""
     found = [
         _recovery(index, entry)
         for index, value in body.items()
@@ -486,7 +486,7 @@ def _recovery(index: str, entry: Json) -> Recovery:
 
 
 def index_body(body: Json, name: str) -> IndexBody | None:
-    """Read `GET INDEX`. For the name of an alias, the engine answers with the index behind it: that is None here."""
+    """Parse a `GET INDEX` response. Return None for an alias, which the engine resolves to its index."""
     found = body.get(name)
     if found is None or "settings" not in found:
         return None
@@ -494,14 +494,14 @@ def index_body(body: Json, name: str) -> IndexBody | None:
 
 
 def rolled_over_ms(body: Json) -> int | None:
-    """Read `rollover_info` in the cluster state of one index. It has a time for each alias."""
+    """Return the latest rollover time in an index's metadata, which records one time per alias."""
     indices = body.get("metadata", {}).get("indices", {})
     times = [int(one["time"]) for index in indices.values() for one in index["rollover_info"].values()]
     return max(times, default=None)
 
 
 def writes_to(body: Json, index: str) -> frozenset[str]:
-    """Return the ids of the tasks in `_tasks` that write to a shard of this index, or to an unknown one."""
+    """Return the IDs of the tasks in `_tasks` that write to the given index, or whose index is unknown."""
     return frozenset(
         f"{task['node']}:{task['id']}"
         for task in body.get("tasks", ())
@@ -510,7 +510,7 @@ def writes_to(body: Json, index: str) -> frozenset[str]:
 
 
 def reindex_into(body: Json, new: str) -> str | None:
-    """Return the id of the task in `_tasks` that copies into this index. Its parts on other nodes have a parent."""
+    """Return the ID of the top-level task in `_tasks` that reindexes into the given index, or None."""
     for task in body.get("tasks", ()):
         if "parent_task_id" not in task and f" to [{new}]" in task.get("description", ""):
             return f"{task['node']}:{task['id']}"
@@ -518,7 +518,7 @@ def reindex_into(body: Json, new: str) -> str | None:
 
 
 def reindex_task(body: Json) -> ReindexTask:
-    """Read `_tasks/TASK`. After the death of its node, the engine does not know the task any more."""
+    """Parse a `_tasks/TASK` response. The engine loses a task if its node dies, which counts as a failure."""
     if "task" not in body:
         return ReindexTask(0, 0, running=False, failure="the engine has lost the task")
     status = body["task"].get("status", {})
@@ -528,7 +528,7 @@ def reindex_task(body: Json) -> ReindexTask:
 
 
 def with_slices(task: ReindexTask, body: Json) -> ReindexTask:
-    """Return the task with the work of its running slices, from `_tasks`. It only counts those that have ended."""
+    """Add the progress of running slices to a reindex task, whose own status counts only finished slices."""
     slices = [one["status"] for one in body.get("tasks", ())]
     copied, total = sum(map(_copied, slices)), sum(one["total"] for one in slices)
     return replace(task, copied=task.copied + copied, total=task.total + total)

@@ -1,4 +1,4 @@
-"""What Shardlift uses of a cluster's REST API. `engine.rest` calls real clusters, `simulator.engine` simulated ones."""
+"""The interface to a cluster's REST API, implemented by `engine.rest` and, for simulations, `simulator.engine`."""
 
 from __future__ import annotations
 
@@ -35,133 +35,137 @@ from shardlift.model.verification import NO_VERIFICATIONS, Verifications
 
 
 class Indices(Protocol):
-    """The indices of one cluster, and how to copy one into another. All calls are safe to repeat.
+    """Index management and reindexing operations for a cluster.
 
-    Each method raises EngineError as those of `Engine`.
+    All methods are safe to retry, and raise EngineError like those of `Engine`.
     """
 
     async def read(self, name: str) -> IndexBody | None:
-        """Return the index of exactly this name. None if there is none, or if it is the name of an alias."""
+        """Return the index with this exact name, or None if it does not exist or the name is an alias."""
 
     async def marked(self) -> tuple[IndexBody, ...]:
-        """Return names and `_meta` of all indices that Shardlift has made."""
+        """Return the name and `_meta` of every index created by Shardlift."""
 
     async def create(self, body: IndexBody) -> None:
-        """Create an index without aliases. The caller makes sure that there is none."""
+        """Create an index without aliases. The caller must ensure that it does not exist yet."""
 
     async def delete(self, name: str) -> None:
-        """Delete an index. Does nothing if there is none."""
+        """Delete an index if it exists."""
 
     async def put_settings(self, name: str, settings: Mapping[str, object]) -> None:
-        """Change settings of an index. None removes one."""
+        """Update index settings. A value of None removes the setting."""
 
     async def block_writes(self, name: str) -> None:
-        """Let the engine refuse documents (`index.blocks.write`), and wait for the writes that are under way."""
+        """Add a write block (`index.blocks.write`) to the index, and wait for in-flight writes to finish."""
 
     async def count(self, name: str) -> int:
         """Refresh the index, and count the documents that the account can see."""
 
     async def count_stored(self, name: str, primaries: int) -> int:
-        """Count the documents in the statistics of all primaries, including nested ones, as of the last refresh.
+        """Return the document count from the primary shard statistics, as of the last refresh.
 
-        No security filter changes this number. Raises EngineError unless every primary reports.
+        The count includes nested documents and is not affected by security filters. Raises EngineError unless every
+        primary reports.
         """
 
     async def has_only_empty_documents(self, name: str) -> bool:
-        """Return whether a search finds documents, but returns no field of the first few."""
+        """Return whether a sample search finds documents but returns none of their fields."""
 
     async def read_filters(self) -> ReadFilters:
         """Return the security filters that hide documents or fields from the account."""
 
     async def begin_reindex(self, old: str, new: str, per_second: int) -> str:
-        """Start to copy the documents that the new index lacks, at most so many a second. Return the id of the task."""
+        """Start copying the documents missing from the new index, throttled to `per_second`. Return the task ID."""
 
     async def find_reindex(self, new: str) -> str | None:
-        """Return the id of a task that copies documents into this index now, None without one."""
+        """Return the ID of a running task that reindexes into the given index, or None."""
 
     async def reindex_task(self, task: str) -> ReindexTask:
-        """Return how far the task is, also after its end."""
+        """Return the progress of a running or finished reindex task."""
 
     async def rethrottle(self, task: str, per_second: int) -> None:
-        """Change how many documents a second the task may copy."""
+        """Change the rate limit of a reindex task, in documents per second."""
 
     async def cancel_reindex(self, task: str) -> None:
-        """Ask the engine to end the task. It runs on for a moment."""
+        """Request cancellation of a reindex task. The task may keep running briefly."""
 
     async def replace(self, old: str, new: str, aliases: Mapping[str, Mapping[str, Any]]) -> None:
-        """Delete the old index and give these aliases to the new one, in one step."""
+        """Atomically delete the old index and add the aliases to the new one."""
 
     async def write_index(self, data_stream: str) -> str:
-        """Return the index to which the data stream writes."""
+        """Return the write index of a data stream."""
 
     async def rollover(self, name: str, index: str) -> None:
-        """Let the data stream or the alias write to a new index instead of this one, unless that has happened."""
+        """Roll over a data stream or alias, unless `index` has already been rolled over."""
 
     async def rolled_over_ms(self, name: str) -> int | None:
-        """Return when another index replaced this one as the place for new documents, None if that never happened."""
+        """Return when the index was rolled over, in epoch milliseconds, or None if it never was."""
 
     async def replace_in_stream(self, data_stream: str, old: str, new: str) -> None:
-        """Put the new index into the data stream and take the old one out, in one step. Deletes nothing."""
+        """Atomically replace a backing index of a data stream. The old index is not deleted."""
 
 
 class Restores(Protocol):
-    """How one cluster restores snapshots. Each method raises EngineError as those of `Engine`."""
+    """Snapshot restore operations for a cluster. The methods raise EngineError like those of `Engine`."""
 
     async def holders(self, snapshot: str, uuid: str = "") -> Mapping[str, str]:
-        """Return the readable repositories with a snapshot of this name, each with its id. `uuid`: only with this."""
+        """Map each readable repository that contains the named snapshot to the snapshot's UUID.
+
+        If `uuid` is given, only snapshots with that UUID match.
+        """
 
     async def contents(self, repository: str, snapshot: str) -> Contents:
-        """Return what a finished snapshot has."""
+        """Return the contents of a finished snapshot."""
 
     async def names(self) -> Mapping[str, NameKind]:
         """Return the names of all indices, aliases and data streams."""
 
     async def begin(self, order: RestoreOrder) -> None:
-        """Start a restore, and return while it runs. A refusal has the status 400.
+        """Start a restore without waiting for it to finish. A rejection raises EngineError with status 400.
 
-        The engine overwrites closed indices. If it gets the call twice, it refuses the second one.
+        The engine overwrites closed indices, and rejects a duplicate request.
         """
 
     async def set_closed(self, index: str, *, closed: bool) -> None:
         """Close or open an index, without waiting for its shards."""
 
     async def seen(self) -> RestoresSeen:
-        """Return the indices that come from snapshots, whoever has restored them."""
+        """Return the progress of all indices restored from snapshots, including those restored by other clients."""
 
     async def lacking(self, engine: EngineKind) -> tuple[str, ...]:
-        """Return the privileges for restores and rollbacks that the login lacks, as far as the engine tells them."""
+        """Return the restore and rollback privileges that the account lacks, as far as the engine reports them."""
 
 
 class Objects(Protocol):
-    """The templates, pipelines, stored scripts, lifecycle policies and aliases of one cluster.
+    """Operations on a cluster's templates, pipelines, stored scripts, lifecycle policies and aliases.
 
-    Each method raises EngineError as those of `Engine`. A rejected definition has the status 400.
+    The methods raise EngineError like those of `Engine`, with status 400 for a rejected definition.
     """
 
     async def read(self, engine: EngineKind) -> ClusterObjects:
-        """Return the objects. Failing to read alias definitions or ISM is no error."""
+        """Return the cluster's objects. Unreadable alias definitions or ISM data do not raise an error."""
 
     async def create(self, kind: ObjectKind, name: str, body: Body) -> None:
-        """Create an object. The caller makes sure that there is none of this name."""
+        """Create an object. The caller must ensure that the name is not in use."""
 
     async def update_aliases(self, actions: Sequence[Body]) -> None:
-        """Apply all these actions, or none."""
+        """Apply alias actions atomically."""
 
     async def set_ism_policy(self, index: str, policy: str | None) -> None:
         """Attach an ISM policy to the index. None detaches its policy, if it has one."""
 
 
 class Samples(Protocol):
-    """What a comparison reads of one cluster. Each method raises EngineError as those of `Engine`."""
+    """Read access to sample data for version comparisons. The methods raise EngineError like those of `Engine`."""
 
     def described(self, names: Sequence[str]) -> AsyncIterator[Described]:
-        """Yield those of these indices that exist. It reads a few at a time."""
+        """Yield the metadata of the given indices, fetched in batches. Missing indices are skipped."""
 
     def documents(self, index: str) -> AsyncGenerator[list[dict[str, Any]]]:
-        """Yield the documents of the index as hits of a search, about 1 MiB at a time. The caller closes it."""
+        """Yield the index's documents as search hits, in pages of about 1 MiB. The caller must close the generator."""
 
     async def searches(self) -> list[Query]:
-        """Return the searches that run in this moment, in the engine's words."""
+        """Return the currently running searches, as serialized by the engine."""
 
 
 class ProbeError(EngineError):
@@ -169,10 +173,10 @@ class ProbeError(EngineError):
 
 
 class Engine(Protocol):
-    """One cluster. Any of its nodes can answer.
+    """A client for one cluster. Any node can serve a request.
 
-    Each method has a time limit, is safe to repeat, and raises EngineError if no node answers or the engine refuses the
-    call. Node names are the engine's `node.name`, which are the same as Shardlift's.
+    Every method has a timeout, is safe to retry, and raises EngineError if no node responds or the engine rejects the
+    request. Nodes are identified by `node.name`, which is also their name in Shardlift.
     """
 
     indices: Indices
@@ -188,39 +192,42 @@ class Engine(Protocol):
         abandoned: tuple[AbandonedHistory, ...] = (),
         verifications: Verifications = NO_VERIFICATIONS,
     ) -> Observation:
-        """Read everything that the rules need. This takes about ten calls, so do not poll it.
+        """Fetch all cluster data that the rules need. This takes about ten requests, so do not poll it.
 
-        `readiness`: also read what only matters before an upgrade. This takes up to four calls more. `backups`: also
-        read the snapshots of all repositories, which can be slow. Pass `Cluster.abandoned` and
-        `Cluster.verifications` with it.
+        `readiness`: also fetch the data needed only before an upgrade, with up to four more requests.
+        `backups`: also list the snapshots in all repositories, which can be slow. Pass `Cluster.abandoned` and
+        `Cluster.verifications` with this option.
         """
 
     async def nodes(self) -> tuple[NodeSeen, ...]:
-        """Return the nodes that the elected master sees, with their versions, but without disk and load. Cheap."""
+        """Return the nodes known to the elected master, with versions but no disk or load statistics. This is cheap."""
 
     async def nodes_with_load(self) -> tuple[NodeSeen, ...]:
-        """Return the same with disk and load. Each node must answer this, in three calls, so do not poll it often."""
+        """Return the nodes with disk and load statistics.
+
+        This takes three requests and involves every node, so avoid frequent polling.
+        """
 
     async def places(self) -> Mapping[str, tuple[str, int, Mapping[str, str]]]:
-        """Return the HTTP address (host and port), the process id and the folders of each node, by its name."""
+        """Return each node's HTTP address (host and port), process ID and directories, by node name."""
 
     async def elected(self) -> str | None:
-        """Return the name of the elected master, or None while there is none."""
+        """Return the name of the elected master, or None if there is none."""
 
     async def answers(self, node: str) -> bool:
-        """Return whether this node itself answers HTTP within 2 s. Never raises.
+        """Return whether the node responds to HTTP within 2 s. Never raises.
 
-        If we do not know the node's address, as for a spare node, another node asks it for us.
+        If its address is unknown, as for a spare node, it is checked through another node.
         """
 
     async def search_through(self, node: str, index: str) -> None:
-        """Send this node the smallest search: it ends at the first document of each shard, and returns none."""
+        """Send a minimal search to the node. It stops at the first document of each shard and returns no hits."""
 
     async def snapshot_runs(self) -> bool:
-        """Return whether a snapshot is under way."""
+        """Return whether a snapshot is in progress."""
 
     async def is_stray(self, node: str) -> bool:
-        """Return whether this node itself answers, but belongs to another cluster."""
+        """Return whether the node is reachable but belongs to a different cluster."""
 
     async def health(
         self,
@@ -230,74 +237,74 @@ class Engine(Protocol):
         wait_nodes: int = 0,
         timeout_s: float = 0,
     ) -> HealthSeen:
-        """Return the cluster health. The engine waits for it up to `timeout_s` before it answers.
+        """Return the cluster health, waiting up to `timeout_s` for the given conditions.
 
-        `wait_stable`: until the cluster is stable: no shard relocates or initializes, and no cluster task is queued.
-        `wait_nodes`: until it has at least so many nodes.
+        `wait_stable`: wait until no shard is relocating or initializing, and no cluster task is queued.
+        `wait_nodes`: wait until the cluster has at least this many nodes.
         """
 
     async def shards(self) -> tuple[ShardCopy, ...]:
         """Return every shard copy in the master's routing table, without sizes."""
 
     async def settings(self, *, defaults: bool = False) -> ClusterSettings:
-        """Return both layers of the cluster settings, flat. `defaults`: also the elected master's defaults."""
+        """Return the flat persistent and transient cluster settings, and optionally the elected master's defaults."""
 
     async def configured(self, key: str) -> Mapping[str, str | None]:
-        """Return the value of a key of `indices.` in the configuration file of each node that answers, by node name."""
+        """Return the value of an `indices.*` setting in each responding node's configuration file, by node name."""
 
     async def put_setting(self, layer: str, key: str, value: str | None) -> None:
-        """Set one key in `persistent` or `transient`. None deletes it."""
+        """Set a persistent or transient cluster setting. A value of None removes it."""
 
     async def remove_archived_settings(self) -> None:
-        """Remove all `archived.` cluster settings. The engine only accepts that for both layers in one request."""
+        """Remove all archived cluster settings. The engine requires both layers to be cleared in one request."""
 
     async def voting(self) -> VotingSeen | None:
         """Return the voting configuration and its exclusions, or None for an engine that has none (6.8)."""
 
     async def exclude_from_voting(self, node: str) -> bool:
-        """Remove the node from the voting configuration. If it is the elected master, another node becomes master.
+        """Exclude a node from the voting configuration. If it is the elected master, another node takes over.
 
-        False if the engine has no such call (6.8).
+        Return False if the engine does not support voting exclusions (6.8).
         """
 
     async def clear_voting_exclusions(self) -> None:
         """Remove all voting exclusions, without waiting until the nodes have left."""
 
     async def jobs(self) -> frozenset[str]:
-        """Return those of `ml` and `transform` (Elasticsearch) that have running jobs and no upgrade mode."""
+        """Return the Elasticsearch features (`ml`, `transform`) that have running jobs and are not in upgrade mode."""
 
     async def set_upgrade_mode(self, feature: str, *, on: bool) -> None:
-        """Pause the jobs of this feature, or let them go on. Returns once they have paused."""
+        """Pause or resume a feature's jobs. When pausing, return once all jobs have paused."""
 
     async def explain(self, copy: ShardCopy) -> Explanation:
-        """Ask the engine why this copy is on its node, and whether it can move."""
+        """Return the engine's explanation of a shard copy's allocation, including whether it can move."""
 
     async def retry_failed(self) -> None:
-        """Let the engine try again to place the copies on which it has given up."""
+        """Retry the allocation of shard copies that have exceeded their retry limit."""
 
     async def try_moves(self, moves: tuple[Move, ...]) -> tuple[MoveVerdict, ...]:
-        """Ask the engine whether it would allow each move (`_cluster/reroute?dry_run&explain`). Nothing moves.
+        """Check whether the engine would allow each shard move (`_cluster/reroute?dry_run&explain`).
 
-        At most 100 moves per call.
+        Nothing is moved. Pass at most 100 moves per call.
         """
 
     async def move(self, moves: tuple[Move, ...]) -> tuple[MoveVerdict, ...]:
-        """Start each move that the engine allows (`_cluster/reroute?explain`), and return which ones it refused.
+        """Start the shard moves that the engine allows (`_cluster/reroute?explain`), and return each move's result.
 
-        At most 100 moves per call. Raises EngineError if a copy is not started on its source.
+        Pass at most 100 moves per call. Raises EngineError if a copy is not started on its source node.
         """
 
     async def flush(self) -> None:
-        """Flush all indices, synced if the engine still has that. Then the copies of a shard differ little."""
+        """Flush all indices to minimize differences between shard copies. Uses a synced flush on older engines."""
 
     async def retained(self, node: str) -> tuple[RetainedCopy, ...]:
-        """Return the retention leases of the node's copies. Omits copies without a lease, or without other copies."""
+        """Return the retention leases of a node's shard copies, omitting copies without a lease or without peers."""
 
     async def in_flight(self, node: str) -> int | None:
-        """Count the data and search requests that the node works on now. None if unknown."""
+        """Return the number of in-flight data and search requests on the node, or None if unknown."""
 
     async def recoveries(self) -> tuple[Recovery, ...]:
-        """Return the peer recoveries of the present copies, with the bytes that each has copied."""
+        """Return the peer recoveries of existing shard copies, with the bytes transferred by each."""
 
     async def add_repository(self, name: str, settings: Mapping[str, str]) -> None:
         """Register a snapshot repository of type `fs`, or change its settings.
@@ -306,18 +313,18 @@ class Engine(Protocol):
         """
 
     async def repository_definitions(self) -> Mapping[str, Mapping[str, object]]:
-        """Return type and settings of each repository by its name, as JSON for `register_again`.
+        """Return each repository's type and settings by name, in the format that `register_again` accepts.
 
-        The engines hide secret settings in every answer. So `access_key` and `secret_key` are missing if an S3
-        repository has them in its own settings, which is deprecated, instead of the keystore.
+        The engines hide secret settings in all responses. `access_key` and `secret_key` are therefore missing if an S3
+        repository defines them inline (deprecated) instead of in the keystore.
         """
 
     async def register_again(self, name: str, definition: Mapping[str, object]) -> None:
-        """Let the engine forget the repository and register it anew, so that it reads its present contents.
+        """Unregister a repository and register it again, so that the engine reloads its contents.
 
-        Store the definition first, because a crash can leave the repository unregistered. One that the engine does not
-        let go, because indices use it or it is the default one, stays as it is. Raises EngineError if a node cannot use
-        the repository; it is registered all the same. A registration that needs its hidden settings stays unchanged.
+        Store the definition first, because a crash can leave the repository unregistered. A repository is left
+        unchanged if it depends on hidden settings, or if it cannot be unregistered because indices use it or it is the
+        default. Raises EngineError if a node cannot use the repository, which is registered regardless.
         """
 
     async def verify_repository(self, name: str) -> str:
@@ -327,26 +334,28 @@ class Engine(Protocol):
         """
 
     async def repositories(self) -> tuple[RepositorySeen, ...]:
-        """Return the repositories for snapshots, without reading any."""
+        """List the snapshot repositories without reading their contents."""
 
     async def snapshots(self, repository: str, detailed: Collection[str] | None = None) -> tuple[SnapshotSeen, ...]:
-        """List a repository's snapshots, with the running ones. Empty if there is no such repository.
+        """List a repository's snapshots, including running ones. The result is empty if it does not exist.
 
-        `detailed`: only these need their times, shards and version. The engine reads a file for each, which is slow.
+        `detailed` limits which snapshots need times, shard counts and a version. The engine reads one file per snapshot
+        for these details, which is slow.
         """
 
     async def mounts(self) -> tuple[Mount, ...]:
-        """Return the indices that read their documents from a snapshot."""
+        """List the indices mounted as searchable snapshots."""
 
     async def take_snapshot(self, repository: str, name: str, indices: str, *, partial: bool = False) -> None:
-        """Start a snapshot and return while it runs. `indices` are names and patterns joined by commas.
+        """Start a snapshot without waiting for it to finish.
 
-        The caller makes sure that the repository has no snapshot of that name. Raises EngineError with the status 404
-        if no index matches, except for `*`. `partial`: the snapshot skips unavailable shards, and may have no index.
+        `indices` is a comma-separated list of names and patterns. The caller must ensure that the snapshot name is not
+        in use. Raises EngineError with status 404 if no index matches, except for `*`. A `partial` snapshot skips
+        unavailable shards and may contain no indices.
         """
 
     async def delete_snapshot(self, repository: str, name: str) -> None:
-        """Delete a snapshot, or stop it if it runs. Does nothing if there is no such snapshot."""
+        """Delete a snapshot if it exists, aborting it if it is still running."""
 
     async def close(self) -> None:
         """Close all connections."""

@@ -19,11 +19,11 @@ from shardlift.text.readable import some
 
 _API_PREFIXES = {"opensearch-security": "/_plugins/_security", "opendistro_security": "/_opendistro/_security"}
 _OTHER_SECURITY_PLUGINS = re.compile(r"search-?guard|readonlyrest")
-# The security plugin defines these roles itself, without filters, and nobody can change them.
+# Built-in roles of the security plugin. They have no filters and cannot be modified.
 _STATIC_ROLES = frozenset({"all_access", "own_index"})
 _ERRORS = frozenset({400, 403, 404, 405, 500})
-# Responses of a cluster without security. Releases with mapping types take the path for that of a document.
-# Elasticsearch 7 has the API even if security is off.
+# Responses from a cluster without security. Releases with mapping types interpret the path as a document path.
+# Elasticsearch 7 provides the API even if security is disabled.
 _UNSECURED = re.compile(
     r"no handler found for uri|Incorrect HTTP method for uri|index_not_found_exception|invalid_index_name_exception"
     r"|exception: Security must be explicitly enabled"
@@ -44,7 +44,7 @@ def certificate_call(prefix: str) -> Call:
 
 
 def roles_call(prefix: str) -> Call:
-    """The response omits hidden roles."""
+    """Build the request for role definitions. The response omits hidden roles."""
     return Call("GET", f"{prefix}/api/roles", {"filter_path": "*.index_permissions,*.static"}, answers=_ERRORS)
 
 
@@ -84,7 +84,7 @@ async def _detect_with_plugin(transport: Transport, prefix: str) -> ReadFilters:
 
 
 async def _uses_admin_certificate(transport: Transport, prefix: str) -> bool:
-    """The admin certificate bypasses all roles."""
+    """Return whether the client authenticates with the admin certificate, which bypasses all roles."""
     try:
         return (await transport.ask(certificate_call(prefix))).get("is_admin") is True
     except EngineError as error:
@@ -98,7 +98,7 @@ def plugin_names(body: Json) -> frozenset[str]:
 
 
 def filters_in_roles(roles: frozenset[str], body: Json) -> ReadFilters:
-    """Return the filters of these OpenSearch roles. `body`: the role definitions, or the API's refusal."""
+    """Return the filters of the given OpenSearch roles. `body` is the role definitions or an error response."""
     readable = sorted(name for name in roles if isinstance(body.get(name), dict) and "static" in body[name])
     known = tuple(
         ReadFilter(kind, tuple(permission["index_patterns"]), name)

@@ -1,7 +1,7 @@
-"""What only the check before an upgrade asks: a few calls, whatever the size of the cluster.
+"""Collects the data needed only by the pre-upgrade check, with a few requests regardless of cluster size.
 
-Elasticsearch checks itself for the next major version. OpenSearch has no such call, so we read what rules need for it.
-A call that fails leaves its part unknown, because a login that may only read lacks some privileges.
+Elasticsearch has an API that checks readiness for the next major version. OpenSearch does not, so the rules check the
+raw data. A failed request leaves its part of the result unknown, because a read-only account lacks some privileges.
 """
 
 from __future__ import annotations
@@ -22,7 +22,8 @@ T = TypeVar("T")
 
 _SECURITY_PLUGIN = "opensearch-security"
 _FIELDS = ("level", "message", "url", "resolve_during_rolling_upgrade", "_meta.reindex_required", "_meta.actions")
-# A list for the cluster and its nodes, and one for each index, template and policy. An index needs no details.
+# The response has lists for the cluster and its nodes, and for each index, template and policy. Details are not needed
+# for indices.
 DEPRECATIONS = Call(
     "GET",
     "/_migration/deprecations",
@@ -35,7 +36,7 @@ DATE_FORMATS = Call("GET", "/_cluster/state/metadata", {"filter_path": "metadata
 NESTED = Call("GET", "/_nodes/stats/indices/segments", {"filter_path": "nodes.*.indices.segments.fixed_bit_set*"})
 _FIRST_NESTED_SORT_BUG = Version(2, 12, 0)
 _HOST_FIELDS = ("name", "settings", "jvm.version", "jvm.using_bundled_jdk", "jvm.gc_collectors")
-# The names of the garbage collectors say enough about the JVM's options, which are 1.2 KB for each node.
+# Request only the garbage collector names, because the full JVM options take 1.2 KB per node.
 HOSTS = Call(
     "GET",
     "/_nodes/settings,jvm",
@@ -43,12 +44,12 @@ HOSTS = Call(
 )
 CERTIFICATES = Call("GET", "/_ssl/certificates")
 AGENTS = Call("GET", "/_nodes/_local/stats/http", {"filter_path": "nodes.*.http.clients.agent"})
-# This call changes nothing. It says whether the older format could be converted: 400 if the format is new already.
+# This read-only request reports whether the legacy format can be migrated. It returns 400 if already migrated.
 SECURITY = Call("GET", "/_plugins/_security/api/validate", answers=frozenset({400, 500}))
 
 
 async def read_readiness(ask: Ask, nodes: tuple[NodeSeen, ...], known: tuple[TemplateSeen, ...]) -> Readiness:
-    """Return the answers. `known`: the templates, which come with the cluster state."""
+    """Fetch the upgrade readiness data. `known` contains the templates already read from the cluster state."""
     unread: dict[str, str] = {}
 
     async def optional(call: Call, read: Callable[[Any], T], *, wanted: bool) -> T | None:
@@ -104,9 +105,10 @@ async def read_readiness(ask: Ask, nodes: tuple[NodeSeen, ...], known: tuple[Tem
 
 
 async def lasting_searches(ask: Ask, nodes: tuple[NodeSeen, ...], stats: Json) -> dict[str, int]:
-    """Return how many contexts of scrolls and points in time each node has, by name. `stats`: of a moment ago.
+    """Return the number of open scroll and point-in-time contexts, by node name.
 
-    Elasticsearch counts points in time only among all contexts, of which most last milliseconds. So we look twice.
+    Elasticsearch counts points in time only as part of all search contexts, most of which last milliseconds. The recent
+    node statistics in `stats` are therefore compared with a second sample.
     """
     first = open_searches(stats)
     again = await ask(STATS, open_searches) if first else {}
@@ -115,21 +117,21 @@ async def lasting_searches(ask: Ask, nodes: tuple[NodeSeen, ...], stats: Json) -
 
 
 def open_searches(stats: Json) -> dict[str, int]:
-    """Return the search contexts on which no search works now, by node id. Omits nodes without any."""
+    """Return the number of idle search contexts by node ID, omitting nodes that have none."""
     found = {}
     for node_id, node in stats.get("nodes", {}).items():
         search = node.get("indices", {}).get("search", {})
         contexts, scrolls = search.get("open_contexts", 0), search.get("scroll_current", 0)
         working = search.get("query_current", 0) + search.get("fetch_current", 0)
         points = search.get("point_in_time_current", max(0, contexts - scrolls - working))
-        # OpenSearch counts a point in time for ever if its index is deleted.
+        # OpenSearch keeps counting a point in time indefinitely if its index is deleted.
         if lasting := min(scrolls + points, contexts):
             found[node_id] = lasting
     return found
 
 
 def templates(state: Json) -> tuple[TemplateSeen, ...]:
-    """Return all three kinds of templates that have settings, from a cluster state's metadata."""
+    """Return the legacy, composable and component templates that have settings, from the cluster state metadata."""
     metadata = state.get("metadata", {})
     composable = {
         f"_{kind}": {name: one["template"] for name, one in metadata.get(kind, {}).get(kind, {}).items()}
@@ -149,7 +151,7 @@ def date_formats(state: Json) -> dict[str, tuple[str, ...]]:
 
 
 def _formats(part: object) -> Iterator[str]:
-    """Dynamic templates are lists."""
+    """Recursively yield the format strings in a mapping, including those in lists of dynamic templates."""
     inner = part.values() if isinstance(part, Mapping) else part if isinstance(part, list) else ()
     for one in inner:
         yield from [one] if isinstance(one, str) else _formats(one)
@@ -160,13 +162,13 @@ def has_nested_documents(stats: Json) -> bool:
 
 
 def _vectors(template: Json) -> dict[str, str]:
-    """Return the engine of the template's vectors like a setting. One that is going away comes first."""
+    """Return a template's vector engine as a pseudo-setting. A deprecated engine takes precedence."""
     found = {value for key, value in _flat(template.get("mappings", {})) if key.endswith(".method.engine")}
     return {"knn_vector.method.engine": max(found)} if found else {}
 
 
 def _flat(settings: Json, prefix: str = "") -> Iterator[tuple[str, str]]:
-    # The engine ignores `flat_settings` for templates that can be composed.
+    # The engine ignores `flat_settings` for composable templates.
     for key, value in settings.items():
         if isinstance(value, Mapping):
             yield from _flat(value, f"{prefix}{key}.")
@@ -175,7 +177,7 @@ def _flat(settings: Json, prefix: str = "") -> Iterator[tuple[str, str]]:
 
 
 def deprecations(body: Json) -> tuple[Deprecation, ...]:
-    """Read `_migration/deprecations`. Releases before 7.15 do not say what the rolling upgrade resolves."""
+    """Parse `_migration/deprecations`. Releases before 7.15 do not report what a rolling upgrade resolves."""
     return tuple(
         _deprecation(group, subject, entry)
         for group, found in body.items()
@@ -185,7 +187,7 @@ def deprecations(body: Json) -> tuple[Deprecation, ...]:
 
 
 def deprecations_of_6(body: Json) -> tuple[Deprecation, ...]:
-    """Read the response of Elasticsearch 6. Its node settings can be changed while the node is stopped."""
+    """Parse Elasticsearch 6 deprecations. Those about node settings can be resolved while the node is stopped."""
     return tuple(replace(one, in_passing=one.group == "node_settings") for one in deprecations(body))
 
 
@@ -224,7 +226,7 @@ def hosts_of(body: Json) -> tuple[HostSeen, ...]:
 
 
 def _feature_release(version: str | None) -> int | None:
-    """Return 21 for `21.0.8`, and 8 for `1.8.0_292`."""
+    """Return the feature release of a Java version, such as 21 for `21.0.8` or 8 for `1.8.0_292`."""
     if version is None:
         return None
     first, _, rest = version.partition(".")
@@ -232,7 +234,7 @@ def _feature_release(version: str | None) -> int | None:
 
 
 def expiry_of(body: Json) -> dict[str, datetime]:
-    """Return until when the node's own certificates are valid, by file. Old authorities in a file do no harm."""
+    """Return the expiry dates of the node's own certificates, by file. Old CAs in a file are harmless and ignored."""
     return {entry["path"]: datetime.fromisoformat(entry["expiry"]) for entry in body if entry["has_private_key"]}
 
 
@@ -242,8 +244,8 @@ def agents_of(body: Json) -> frozenset[str]:
 
 
 def is_old_security(body: Json) -> bool:
-    """Return whether the documents have the older format. Raises ValueError if the plugin says something else."""
-    if "no handler found" in str(body.get("error")):  # the plugin is disabled, or that of OpenSearch 3
+    """Return whether the security configuration has the legacy format. Raises ValueError on an unknown response."""
+    if "no handler found" in str(body.get("error")):  # the plugin is disabled, or this is OpenSearch 3
         return False
     message = str(body["message"])
     if "already migrated" in message:

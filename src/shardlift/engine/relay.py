@@ -18,7 +18,7 @@ _CONNECTIONS_PER_NODE = 4
 
 
 class RelayConnector(aiohttp.BaseConnector):
-    """TLS still runs end to end, between this process and the node."""
+    """An aiohttp connector that connects through a relay. TLS remains end to end between this process and the node."""
 
     def __init__(self, relay: Relay, tls: SSLContext | None) -> None:
         super().__init__(limit=0, limit_per_host=_CONNECTIONS_PER_NODE)
@@ -26,7 +26,7 @@ class RelayConnector(aiohttp.BaseConnector):
         self._tls = tls
 
     def close(self, *, abort_ssl: bool = True) -> Awaitable[None]:
-        """Like `TCPConnector`, do not wait for the end of TLS. OpenSearch never confirms it."""
+        """Close the connections without waiting for TLS shutdown, like `TCPConnector`. OpenSearch never confirms it."""
         return super().close(abort_ssl=abort_ssl)
 
     async def _create_connection(

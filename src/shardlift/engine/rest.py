@@ -1,7 +1,7 @@
-"""One client for the REST APIs of Elasticsearch 6.8 to 9.x and OpenSearch 1.x to 3.x.
+"""The REST client for Elasticsearch 6.8 to 9.x and OpenSearch 1.x to 3.x.
 
-Each method makes one or a few calls of `engine.calls`. `engine.transport` sends them to a node that answers, and the
-pure functions of `engine.parse` read the answers. We know from the version what an engine can do, and never try it out.
+Requests are defined in `engine.calls`, sent to an available node by `engine.transport`, and parsed by the pure
+functions in `engine.parse`. Engine capabilities are derived from the version, never by probing.
 """
 
 from __future__ import annotations
@@ -54,26 +54,26 @@ _ANSWERS_WITHIN_S = 2.0
 _CREATED_TIMEOUT_S = 10.0
 _ADOPTED_TIMEOUT_S = 10.0
 _OWN_URL_S = 15.0  # a busy host may need seconds for the first TLS connection
-_TIMEOUT_S = 60.0  # for a call to an existing cluster, which may be large and far away
-_STATUS_OK = frozenset({401, 405})  # a password is missing, or Elasticsearch 8 has no root page: HTTP works
+_TIMEOUT_S = 60.0  # per request to an existing cluster, which may be large and remote
+_STATUS_OK = frozenset({401, 405})  # HTTP works, but a password is missing or Elasticsearch 8 has no root page
 _STATUS_NO_MASTER = 503
 _STATUS_FORBIDDEN = 403
 _FIRST_VOTING = Version(7, 0, 0)
 _FIRST_VOTING_BY_NAME = Version(7, 8, 0)
-_PLAIN_FLUSH = Version(7, 6, 0)  # since then, a plain flush does the work of a synced one
+_PLAIN_FLUSH = Version(7, 6, 0)  # from this version, a normal flush has the effect of a synced flush
 _FIRST_DANGLING = Version(7, 9, 0)
 _REROUTE_WITHOUT_STATE = Version(9, 0, 0)
 _FIRST_UPGRADE_MODE = {"ml": Version(6, 7, 0), "transform": Version(8, 18, 0)}
-# Answers that grow with the cluster. A thread reads them, or all other clusters would wait.
+# These responses grow with the cluster. They are parsed in a thread to avoid blocking work on other clusters.
 _LARGE = (calls.ROUTING, calls.STATS_WITH_SIZES)
-_CLOSED_SHARDS = Version(7, 2, 0)  # before, a closed index has no shards, and a call that includes it fails
+_CLOSED_SHARDS = Version(7, 2, 0)  # in earlier versions, closed indices have no shards and make requests fail
 
 
 class RestEngine(RestSnapshots, Engine):
-    """Implements `engine.protocol.Engine`.
+    """REST implementation of `engine.protocol.Engine`.
 
-    A long poll and a flush have more time than the transport gives each call. `refused` says which optional calls of
-    `observe` the cluster has refused, because the login lacks a privilege.
+    Long polls and flushes get more time than the transport's request timeout. `refused` collects the errors of optional
+    requests in `observe` that were denied because the account lacks a privilege.
     """
 
     def __init__(self, transport: Transport) -> None:
@@ -85,7 +85,7 @@ class RestEngine(RestSnapshots, Engine):
         self.refused: list[str] = []
         self._with_state: bool | None = None
         self._has_read_names = False
-        self._closed_have_shards = False  # once true, it stays so, because nodes are only upgraded
+        self._closed_have_shards = False  # never reset, because nodes are only upgraded
 
     async def observe(
         self,
@@ -98,12 +98,12 @@ class RestEngine(RestSnapshots, Engine):
         at = datetime.now(UTC)
         state_call = calls.metadata(templates=readiness)
         known_ids = dict(self._transport.names.ids)
-        health = await self.health()  # first, so that the call with more patience goes to a node that answers
+        health = await self.health()  # first, so that the request with the long timeout goes to a live node
         members, routing, metadata, settings, stats, running, work = await asyncio.gather(
             self._members(),
             self._ask(calls.ROUTING, lambda state: (parse.copies(state), parse.node_names(state))),
             self._transport.ask(state_call),
-            # Readiness reads the files of all nodes, and so that of the master.
+            # The readiness data includes every node's configuration file, including the master's.
             self._ask(calls.ALL_SETTINGS, parse.all_settings) if readiness else self.settings(defaults=True),
             self._or_none(self._transport.ask(calls.STATS_WITH_SIZES)),
             self._or_none(self._ask(calls.RUNNING_SNAPSHOTS, parse.running_snapshots)),
@@ -183,7 +183,7 @@ class RestEngine(RestSnapshots, Engine):
         await self._transport.ask_node(node, calls.small_search(index), timeout_s=_ANSWERS_WITHIN_S)
 
     async def cluster_uuid(self) -> str | None:
-        """Return the engine's own id of the cluster, None if no node says it."""
+        """Return the cluster UUID, or None if no node reports it."""
         return await self._transport.identity.cluster_uuid()
 
     async def snapshot_runs(self) -> bool:
@@ -225,7 +225,7 @@ class RestEngine(RestSnapshots, Engine):
         return await self._ask(calls.VOTING, parse.voting)
 
     async def exclude_from_voting(self, node: str) -> bool:
-        """Returns when the voting configuration is complete. An elected master steps down up to a second later."""
+        """Exclude a node and wait for the new voting configuration. An elected master steps down up to 1 s later."""
         oldest = await self._oldest_elasticsearch()
         if _before(oldest, _FIRST_VOTING):
             return False
@@ -233,7 +233,7 @@ class RestEngine(RestSnapshots, Engine):
             await self._transport.ask(calls.exclude_from_voting_first(await self._selector(node)))
         elif "," not in node and await self._selector(node) == node:
             await self._transport.ask(calls.exclude_from_voting("node_names", node))
-        else:  # the engine would read the names of several nodes, or of none
+        else:  # the name would match several nodes, or none
             ids = [member.id for member in await self.nodes() if member.name == node]
             if not ids:
                 raise EngineError(
@@ -275,7 +275,10 @@ class RestEngine(RestSnapshots, Engine):
         return await self._ask(call, lambda body: explain.move_verdicts(moves, body))
 
     async def _reroute_has_state(self) -> bool:
-        """Return whether some node would add the cluster state. Asks once: a wrong guess only costs a line in a log."""
+        """Return whether any node would include the cluster state in a reroute response.
+
+        The result is cached, because a stale value only causes an extra log line.
+        """
         if self._with_state is None:
             oldest = await self._oldest_elasticsearch()
             self._with_state = oldest is None or oldest < _REROUTE_WITHOUT_STATE
@@ -342,7 +345,7 @@ class RestEngine(RestSnapshots, Engine):
         return _read(calls.OWN_VERSION, lambda found: min(parse.versions(found)), body)
 
     async def _dangling(self, nodes: tuple[NodeSeen, ...]) -> tuple[str, ...] | None:
-        """Return the dangling indices. None if some node is too old to list them."""
+        """Return the dangling indices, or None if any node is too old to list them."""
         if any(node.engine is EngineKind.ELASTICSEARCH and node.version < _FIRST_DANGLING for node in nodes):
             return None
         return await self._or_none(self._ask(calls.DANGLING, parse.dangling))
@@ -363,7 +366,7 @@ class RestEngine(RestSnapshots, Engine):
         return await asyncio.to_thread(_read, call, read, body) if call in _LARGE else _read(call, read, body)
 
     async def _or_none(self, reading: Awaitable[T]) -> T | None:
-        """Return the result, or None if the call failed. The rules treat None as unknown."""
+        """Await a request and return None if it fails. The rules treat None as unknown."""
         try:
             return await reading
         except EngineError as error:
@@ -377,12 +380,12 @@ class _GuardedEngine(RecoveryGuard, RestEngine):
 
 
 def open_engine(nodes: Iterable[Node]) -> RestEngine:
-    """Return a client for the cluster of these nodes. Close it after use."""
+    """Return a client for the cluster formed by the given nodes. The caller must close it."""
     return _GuardedEngine(Transport({node.name: node.url for node in nodes}, request_timeout_s=_CREATED_TIMEOUT_S))
 
 
 def open_adopted(nodes: Iterable[Node], access: Access, relay: Relay | None = None) -> RestEngine:
-    """Return a client for an adopted cluster. It knows a node by its name if `access` has the URL of this node."""
+    """Return a client for an adopted cluster. A node can be addressed by name if `access` includes its URL."""
     names = {node.url: node.name for node in nodes}
     endpoints = {names.get(url, url): url for url in access.urls}
     return _GuardedEngine(
@@ -404,9 +407,9 @@ async def _open_transport(access: Access, endpoints: Mapping[str, str], timeout_
 
 
 async def reachable(access: Access, urls: Mapping[str, str]) -> tuple[frozenset[str], frozenset[str]]:
-    """Return the nodes that answer with this login at their own URL, and those that answer at one of `access`.
+    """Return the nodes reachable at their own URL, and those reachable at one of the URLs in `access`.
 
-    `urls`: the URL of each node, by its name.
+    `urls` maps node names to their own URLs. All requests use the credentials in `access`.
     """
     transport = await _open_transport(access, {url: url for url in access.urls} | dict(urls), _OWN_URL_S)
     try:
@@ -420,7 +423,7 @@ async def reachable(access: Access, urls: Mapping[str, str]) -> tuple[frozenset[
 
 
 async def identify_nodes(access: Access, urls: Mapping[str, str], relay: Relay) -> dict[str, str]:
-    """Return the key of the URL at which each node of the cluster responds, by the node's own name."""
+    """Map the reported name of each cluster member to the key of the URL at which it responds."""
     transport = await _open_transport(access, urls, _OWN_URL_S, relay=relay, cluster_uuid=access.cluster_uuid)
     try:
         keys = [key for key in urls if not await transport.identity.is_stray(key)]
@@ -431,7 +434,7 @@ async def identify_nodes(access: Access, urls: Mapping[str, str], relay: Relay) 
 
 
 async def answers_as(transport: Transport, name: str) -> bool:
-    """Return whether the node of this name answers at the URL that the transport has for it."""
+    """Return whether the node at the named endpoint responds and reports that name."""
     return await _name_at(transport, name) == name
 
 
@@ -444,10 +447,10 @@ async def _name_at(transport: Transport, endpoint: str, timeout_s: float = _OWN_
 
 
 async def enter(access: Access, relay: Relay | None = None) -> tuple[RestEngine, str]:
-    """Return a client for an existing cluster, and the name of the cluster. Close the client after use.
+    """Connect to an existing cluster, and return the client and the cluster name. The caller must close the client.
 
-    Raises UsageError if nothing answers there, or something else than Elasticsearch or OpenSearch. Raises EngineError
-    if the cluster refuses the login.
+    Raises UsageError if the server is unreachable or is not Elasticsearch or OpenSearch, and EngineError if the cluster
+    rejects the credentials.
     """
     transport = await _open_transport(access, {url: url for url in access.urls}, _TIMEOUT_S, relay=relay)
     try:
@@ -458,7 +461,7 @@ async def enter(access: Access, relay: Relay | None = None) -> tuple[RestEngine,
 
 
 def _require_names(nodes: tuple[NodeSeen, ...]) -> None:
-    """Raise SameNameError if two nodes have one name."""
+    """Raise SameNameError if two nodes have the same name."""
     addresses: dict[str, list[str]] = {}
     for node in nodes:
         addresses.setdefault(node.name, []).append(node.address)
@@ -468,7 +471,7 @@ def _require_names(nodes: tuple[NodeSeen, ...]) -> None:
 
 
 def _read(call: Call, read: Callable[[Any], T], body: Any) -> T:
-    """Return what `read` finds in the body. Raises EngineError with the call if the body has another shape."""
+    """Apply a parser to a response body. Raises EngineError, naming the request, if the structure is unexpected."""
     try:
         return read(body)
     except (LookupError, TypeError, ValueError, AttributeError) as error:
@@ -478,11 +481,14 @@ def _read(call: Call, read: Callable[[Any], T], body: Any) -> T:
 
 
 def _pausable(versions: Iterable[Version]) -> frozenset[str]:
-    """Return the features for which all nodes have an upgrade mode. OpenSearch has none, and lower numbers."""
+    """Return the features whose upgrade mode is supported by all nodes.
+
+    OpenSearch has no upgrade mode, and is excluded by its lower version numbers.
+    """
     oldest = min(versions, default=Version(0, 0, 0))
     return frozenset(feature for feature, first in _FIRST_UPGRADE_MODE.items() if oldest >= first)
 
 
 def _before(oldest: Version | None, first: Version) -> bool:
-    """Return whether some node is older than `first`. `oldest`: None if no node runs Elasticsearch."""
+    """Return whether the oldest version precedes `first`. `oldest` is None if no node runs Elasticsearch."""
     return oldest is not None and oldest < first

@@ -1,7 +1,7 @@
-"""The calls of `engine.protocol.Restores` on a real cluster, and how to read their answers.
+"""Snapshot restores on a real cluster: requests and response parsers.
 
-The engine alone knows how a restore stands: the routing table has the primaries that still wait for a snapshot, and
-`_recovery` those that have begun.
+Restore progress comes entirely from the engine. The routing table lists the primaries still waiting for a snapshot, and
+the recovery API lists those whose recovery has started.
 """
 
 from __future__ import annotations
@@ -22,9 +22,9 @@ from shardlift.model import EngineKind
 from shardlift.model.restore import Contents, IndexRestore, NameKind, RestoreOrder, RestoresSeen
 
 _PATIENCE_S = 30.0
-_REFUSALS = frozenset({400, 404, 409, 500})  # no other node would answer anything else
+_REFUSALS = frozenset({400, 404, 409, 500})  # every other node would respond in the same way
 _PROBLEM_MAX = 300
-_NOTHING = "#shardlift-asks-for-a-privilege"  # no repository can have a name with #
+_NOTHING = "#shardlift-asks-for-a-privilege"  # a repository name cannot contain #
 _NEEDED = ("cluster:admin/snapshot/restore", "cluster:admin/repository/delete", "cluster:admin/repository/put")
 _COPY_FIELDS = (
     "primary", "recovery_source.type", "recovery_source.snapshot", "unassigned_info.allocation_status",
@@ -50,13 +50,16 @@ WAITING = Call(
     {"filter_path": ",".join(f"routing_table.indices.*.shards.*.{name}" for name in _COPY_FIELDS)},
     master=True,
 )
-# Without security, Elasticsearch answers with one of these errors.
+# Without security, Elasticsearch responds with one of these errors.
 PRIVILEGES = Call("GET", "/_security/user/_has_privileges", body={"cluster": [*_NEEDED]}, answers=_REFUSALS | {405})
 MAY_DELETE = Call("DELETE", f"/_snapshot/{quote(_NOTHING)}", answers=_REFUSALS | {403}, master=True)
 
 
 class RestRestores:
-    """Implements `engine.protocol.Restores`. `closed_count`: whether a call may include closed indices."""
+    """REST implementation of `engine.protocol.Restores`.
+
+    The callback passed to the constructor reports whether requests may include closed indices.
+    """
 
     def __init__(self, ask: Ask, closed_count: Callable[[], Awaitable[bool]]) -> None:
         self._ask = ask
@@ -92,7 +95,7 @@ class RestRestores:
             raise EngineError(f"the engine did not confirm {call.method} {call.path}")
 
     async def seen(self) -> RestoresSeen:
-        """A primary that starts between the two calls still counts as left."""
+        """Return the restore progress. A primary that starts between the two requests still counts as pending."""
         routing = await self._ask(WAITING, waiting)
         begun = await self._ask(recoveries(_RECOVERY_FIELDS, hidden_and_closed=await self._closed_count()), recovering)
         found = []
@@ -109,16 +112,17 @@ class RestRestores:
         return RestoresSeen(tuple(found), tuple(sorted(routing)))
 
     async def lacking(self, engine: EngineKind) -> tuple[str, ...]:
-        """OpenSearch cannot say what a login may do, so it is asked to unregister a name that nothing can have.
+        """Return the restore and rollback privileges that the account lacks.
 
-        No such question exists for a restore: the security plugin refuses each one of a snapshot that is missing.
+        OpenSearch has no privilege check API, so this tries to unregister a repository that cannot exist. The restore
+        privilege cannot be probed this way, because the security plugin denies every restore of a missing snapshot.
         """
         if engine is EngineKind.ELASTICSEARCH:
             return await self._ask(PRIVILEGES, unprivileged)
         return await self._ask(MAY_DELETE, forbidden)
 
 
-# calls
+# Requests
 
 
 def contents_call(repository: str, snapshot: str) -> Call:
@@ -133,7 +137,7 @@ def sizes_call(repository: str, snapshot: str) -> Call:
 
 
 def restore_call(order: RestoreOrder) -> Call:
-    """Start a restore. The engine creates all its indices or none, and answers before it fills them."""
+    """Build a restore request. The engine creates the indices atomically, and responds before restoring their data."""
     body: dict[str, object] = {
         "indices": [*order.names] or ["-*"],  # an empty list would mean all
         "ignore_unavailable": True,  # the security plugin looks for a data stream among the indices
@@ -149,7 +153,11 @@ def restore_call(order: RestoreOrder) -> Call:
 
 
 def close_call(index: str, *, closed: bool, waits: bool) -> Call:
-    """`waits`: by default, the engine would wait for shards, which a damaged index never gets."""
+    """Build the request that opens or closes an index.
+
+    Set `waits` if the engine waits for active shards by default. The wait is then disabled, because a damaged index
+    never gets any.
+    """
     path = f"/{quote(index, safe='')}/{'_close' if closed else '_open'}"
     return Call(
         "POST", path, {"wait_for_active_shards": "0"} if waits else {}, patience_s=STATE_PATIENCE_S, master=True
@@ -160,7 +168,7 @@ def _path(repository: str, snapshot: str) -> str:
     return f"/_snapshot/{quote(repository, safe='')}/{quote(snapshot, safe='')}"
 
 
-# answers: each function raises as those of `engine.parse`
+# Response parsers. They raise the same errors as those in `engine.parse`.
 
 
 def contents(body: Json) -> Contents:
@@ -185,7 +193,10 @@ def sizes(body: Json) -> dict[str, int]:
 
 
 def names(state: Json) -> dict[str, NameKind]:
-    """Return all that has a name. Beside its data streams, Elasticsearch lists their aliases."""
+    """Return the kind of every index, alias and data stream name.
+
+    Elasticsearch lists data stream aliases alongside the data streams.
+    """
     metadata, found = state.get("metadata", {}), {}
     for name, index in metadata.get("indices", {}).items():
         found[name] = NameKind.CLOSED if index["state"] == "close" else NameKind.INDEX
@@ -196,14 +207,18 @@ def names(state: Json) -> dict[str, NameKind]:
 
 
 def refusal(body: Json) -> EngineError | None:
-    """Most refusals of a restore have the status 500, though they would never pass."""
+    """Return the error in a restore response, or None.
+
+    The status is set to 400, because the engine reports most rejections as 500 although they are permanent.
+    """
     return EngineError(error_reason(body, ""), status=HTTPStatus.BAD_REQUEST.value) if "error" in body else None
 
 
 def waiting(state: Json) -> dict[str, IndexRestore]:
-    """Return each index of the routing table. It has a snapshot only while a primary waits for one.
+    """Return the restore state of every index in the routing table.
 
-    Once no node may take a primary, the engine ends its restore for good.
+    The snapshot name is set only while a primary is waiting for it. If a primary cannot be allocated to any node, its
+    restore fails permanently.
     """
     found = {}
     for name, index in state.get("routing_table", {}).get("indices", {}).items():
@@ -225,13 +240,13 @@ def waiting(state: Json) -> dict[str, IndexRestore]:
 
 
 def _innermost(details: str) -> str:
-    """Return the last cause of a chain of exceptions. Newer releases write a whole stack trace."""
+    """Return the root cause in an exception message. Newer releases include a full stack trace."""
     cause = details.replace("\nCaused by: ", "; nested: ").rpartition("; nested: ")[2]
     return cause.partition("\n")[0].strip("; ")[:_PROBLEM_MAX]
 
 
 def recovering(body: Json) -> dict[str, IndexRestore]:
-    """Return the indices in `_recovery` with copies that come from a snapshot."""
+    """Return the indices in a recovery API response that have shards recovered from a snapshot."""
     found = {}
     for name, index in body.items():
         if shards := [one for one in index["shards"] if "snapshot" in one.get("source", {})]:
@@ -250,6 +265,6 @@ def unprivileged(body: Json) -> tuple[str, ...]:
 
 
 def forbidden(body: Json) -> tuple[str, ...]:
-    """Return the privilege that the login lacks for this answer, if it lacks one."""
+    """Return the missing privilege named in a 403 response, or an empty tuple."""
     privilege = missing_privilege(error_reason(body, "")) if body.get("status") == HTTPStatus.FORBIDDEN else None
     return () if privilege is None else (privilege,)

@@ -1,6 +1,6 @@
-"""The smallest roles with which Shardlift can read or upgrade an existing cluster.
+"""Least-privilege roles for reading or upgrading an existing cluster.
 
-Tests use them on real secured clusters.
+They are tested against real clusters with security enabled.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ _OPENSEARCH: _Role = {
         *(f"cluster:monitor/{name}" for name in _MONITOR),
         "cluster:admin/repository/get",
         "cluster:admin/snapshot/get",
-        "cluster:admin/snapshot/status*",  # while one runs, the master asks the nodes for us: `status[nodes]`
+        "cluster:admin/snapshot/status*",  # includes `status[nodes]`, which the master sends during a snapshot
         "cluster:admin/indices/dangling/list",
     ],
     "index_permissions": [{"index_patterns": ["*"], "allowed_actions": ["indices:monitor/recovery"]}],
@@ -30,12 +30,12 @@ _ELASTICSEARCH: _Role = {
         "cluster:admin/indices/dangling/list",
         "cluster:admin/xpack/deprecation/info",  # part of `manage`, which may also change settings
     ],
-    # Without restricted indices, the engine silently leaves out its own security index.
+    # Without restricted indices, the engine silently omits its security index.
     "indices": [{"names": ["*"], "privileges": ["monitor"], "allow_restricted_indices": True}],
 }
 
 
-# What an upgrade does besides: cluster settings, explicit moves, votes, flushes and repository verification.
+# Additional permissions for upgrades: cluster settings, reroutes, voting, flushes and repository verification.
 _OPENSEARCH_UPGRADE: _Role = {
     "cluster_permissions": [
         "cluster:admin/settings/update",
@@ -57,7 +57,7 @@ _ELASTICSEARCH_UPGRADE: _Role = {
     ],
 }
 
-# A rollback registers the repositories again. For a restore, the security plugin demands the right to write documents.
+# A rollback re-registers the repositories. For a restore, the security plugin requires write permission.
 _OPENSEARCH_WAY_BACK: _Role = {
     "cluster_permissions": [
         "cluster:admin/repository/put",
@@ -85,7 +85,7 @@ _RESTORE: Mapping[EngineKind, _Role] = {
     EngineKind.ELASTICSEARCH: {"cluster": [], "indices": [{"names": ["*"], "privileges": ["manage"]}]},
 }
 
-# A comparison reads a sample of each index that no snapshot gives it, and the filters of aliases.
+# A comparison reads alias filters, and samples each index that is not available from a snapshot.
 _GET_ALIASES = "indices:admin/aliases/get"
 _SAMPLES: Mapping[EngineKind, _Role] = {
     EngineKind.OPENSEARCH: {
@@ -97,24 +97,24 @@ _SAMPLES: Mapping[EngineKind, _Role] = {
 
 
 def comparison_role(engine: EngineKind) -> dict[str, object]:
-    """Return what a comparison needs beside the role that reads: it may read all documents."""
+    """Return the role that a comparison needs in addition to the read-only role. It can read all documents."""
     return dict(_SAMPLES[engine])
 
 
 def restore_role(engine: EngineKind) -> dict[str, object]:
-    """Return what a restore needs to replace indices, and to recreate aliases, templates, pipelines and policies."""
+    """Return the role needed to replace indices and recreate aliases, templates, pipelines and policies."""
     return dict(_RESTORE[engine])
 
 
 def way_back_role(engine: EngineKind) -> dict[str, object] | None:
-    """Return what restores and rollbacks need beside the role for upgrades. None: that role allows both."""
+    """Return the additional role for restores and rollbacks, or None if the upgrade role covers both."""
     return dict(_OPENSEARCH_WAY_BACK) if engine is EngineKind.OPENSEARCH else None
 
 
 def role_of(engine: EngineKind, *, upgrades: bool = False, samples: bool = False) -> dict[str, object]:
-    """Return the role as the engine's security API expects it.
+    """Build a role definition for the engine's security API.
 
-    `upgrades`: it may also upgrade the cluster. `samples`: it includes the `comparison_role`.
+    `upgrades` adds the permissions to upgrade the cluster. `samples` adds those from `comparison_role`.
     """
     opensearch = engine is EngineKind.OPENSEARCH
     role, more = (_OPENSEARCH, _OPENSEARCH_UPGRADE) if opensearch else (_ELASTICSEARCH, _ELASTICSEARCH_UPGRADE)

@@ -1,4 +1,4 @@
-"""What a comparison reads from a real cluster: definitions of indices, documents, and the searches that run now."""
+"""Reads index definitions, documents and running searches from a real cluster, for version comparisons."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ SEARCHES = Call(
 
 
 class RestSamples:
-    """Implements `engine.protocol.Samples`."""
+    """REST implementation of `engine.protocol.Samples`."""
 
     def __init__(self, transport: Transport) -> None:
         self._transport = transport
@@ -50,11 +50,11 @@ class RestSamples:
         size = max(1, min(_PAGE_MAX, _PAGE_BYTES * len(first) // len(json.dumps(first))))
         page = await self._transport.ask(documents_call(index, size, scroll=True))
         try:
-            while found := hits(page):  # ends with the last page
+            while found := hits(page):  # an empty page ends the scroll
                 yield found
                 page = await self._transport.ask(more_call(page["_scroll_id"]))
         finally:
-            with suppress(EngineError):  # then it ends with its time
+            with suppress(EngineError):  # the scroll expires anyway
                 await self._transport.ask(enough_call(page["_scroll_id"]))
 
     async def searches(self) -> list[Query]:
@@ -62,13 +62,13 @@ class RestSamples:
 
 
 def definitions_call(names: str) -> Call:
-    """The cluster state needs no privilege for indices."""
+    """Build a request for index metadata. It uses the cluster state, which requires no index privileges."""
     params = {"flat_settings": "true", "ignore_unavailable": "true", "filter_path": "metadata.indices"}
     return Call("GET", f"/_cluster/state/metadata/{names}", params, patience_s=_PATIENCE_S, master=True)
 
 
 def documents_call(index: str, size: int, *, scroll: bool) -> Call:
-    """The order of the files costs the nodes least."""
+    """Build a search for documents in index order, which is the cheapest sort order."""
     params = {"allow_partial_search_results": "false"} | ({"scroll": _SCROLL} if scroll else {})
     body = {"size": size, "sort": ["_doc"]}
     return Call("POST", f"/{quote(index, safe='')}/_search", params, body, patience_s=_PATIENCE_S)
@@ -83,7 +83,7 @@ def enough_call(scroll: str) -> Call:
 
 
 def described(state: Json) -> list[Described]:
-    """Read the metadata of a cluster state. It has the mappings of an index below the name of their type."""
+    """Parse the index metadata in a cluster state, where mappings are nested under their type name."""
     return [
         Described(name, one["settings"], next(iter(one["mappings"].values()), {}), tuple(one["aliases"]))
         for name, one in state.get("metadata", {}).get("indices", {}).items()
@@ -95,7 +95,10 @@ def hits(page: Json) -> list[dict[str, Any]]:
 
 
 def searches(body: Json) -> list[Query]:
-    """Read descriptions such as `indices[a,b], search_type[QUERY_THEN_FETCH], source[{...}]`, with more behind them."""
+    """Extract the queries from search task descriptions.
+
+    A description looks like `indices[a,b], search_type[QUERY_THEN_FETCH], source[{...}]`, and may have trailing text.
+    """
     found = []
     for task in body.get("tasks", ()):
         head, _, rest = task["description"].partition(_SOURCE)

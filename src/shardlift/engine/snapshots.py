@@ -1,8 +1,8 @@
-"""Repositories and snapshots of a real cluster: the calls, and how to read their answers.
+"""Snapshot and repository operations on a real cluster: requests and response parsers.
 
-A repository has one file with the names, states and indices of all snapshots, and one more file for each snapshot. So
-the list is quick, but it has no times, and is sorted by name. The master also answers it from its memory, even if the
-files are gone. Only the details say how old a snapshot is, and that it still exists.
+A repository has one file with the names, states and indices of all snapshots, and an additional file per snapshot.
+Listing is therefore fast, but has no timestamps and is sorted by name. The master also serves the list from memory,
+even if the files are gone. Only a snapshot's details show its age and prove that it still exists.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ _DETAILS = (
     "snapshot", "uuid", "state", "start_time_in_millis", "end_time_in_millis", "shards", "version", f"metadata.{_MARK}",
 )  # fmt: skip
 _RESTORE_FIELDS = ("start_time_in_millis", "source.repository", "source.snapshot", "source.index")
-# Details of finished snapshots never change. By the ids of cluster and snapshot, and without the indices.
+# Details of finished snapshots never change. They are cached by cluster and snapshot UUID, without the indices.
 _KNOWN: Cache[tuple[str, str], SnapshotSeen] = Cache(50_000)
 
 REPOSITORIES = Call("GET", "/_snapshot/_all", {"filter_path": "*.type,*.settings.readonly"}, master=True)
@@ -70,7 +70,7 @@ MOUNTS = Call(
 
 @dataclass
 class _Listing:
-    """The snapshots of one repository, as far as we have read them. `fresh`: those whose details we just read."""
+    """The snapshots read so far from one repository. `fresh` names those whose details were just fetched."""
 
     name: str
     cluster_uuid: str | None
@@ -91,7 +91,7 @@ class _Listing:
         return RepositorySeen(self.name, problem=self.problem, unsafe=since is not None, verification=result)
 
     def remember(self) -> list[str]:
-        """Fill in the details that this process has read before. Return the names of the other snapshots."""
+        """Fill in snapshot details from the cache, and return the names of the snapshots that still lack them."""
         for name, listed in self.snapshots.items():
             known = _KNOWN.get((self.cluster_uuid or "", listed.uuid))
             if known is not None and listed.state is known.state:
@@ -99,13 +99,19 @@ class _Listing:
         return [name for name, one in self.snapshots.items() if one.started_at is None]
 
     def proven(self) -> list[SnapshotSeen]:
-        """Return the snapshots. In a repository with a problem, those that we only remember may be gone."""
+        """Return the snapshots to evaluate as backups.
+
+        If the repository has a problem, snapshots known only from the cache may be gone, so their end time is cleared.
+        """
         return [
             replace(one, ended_at=None) if self.problem and one.name not in self.fresh else one for one in self.marked()
         ]
 
     def learn(self, name: str, details: SnapshotSeen | None) -> None:
-        """Note the details. A finished snapshot without any has lost its file, so nobody can restore it."""
+        """Record a snapshot's details.
+
+        A finished snapshot without details has lost its file and is marked as failed.
+        """
         listed = self.snapshots[name]
         self.fresh.add(name)
         if details is None:
@@ -117,9 +123,9 @@ class _Listing:
 
 
 class RestSnapshots(ABC):
-    """The part of `engine.rest.RestEngine` that is about snapshots.
+    """The snapshot methods of `engine.rest.RestEngine`.
 
-    `repository_s`: how long an observation waits for a repository.
+    `repository_s` is the timeout for reading one repository during an observation.
     """
 
     _transport: Transport
@@ -134,7 +140,7 @@ class RestSnapshots(ABC):
 
     @abstractmethod
     async def _closed_count(self) -> bool:
-        """Return whether a call may include closed indices."""
+        """Return whether requests may include closed indices."""
 
     async def add_repository(self, name: str, settings: Mapping[str, str]) -> None:
         answer = await self._transport.ask(add_repository_call(name, settings))
@@ -147,9 +153,10 @@ class RestSnapshots(ABC):
         return await self._ask(DEFINITIONS, definitions)
 
     async def register_again(self, name: str, definition: Mapping[str, object]) -> None:
-        """Any registration drops the hidden settings, so a probe first shows that the repository works without them.
+        """Re-register a repository, after a probe confirms that it works without its hidden settings.
 
-        The request without verification fails if the login could remove the repository, but not register it.
+        Any registration drops the hidden settings. The initial request without verification fails early if the account
+        can unregister the repository but not register it.
         """
         if (probe := build_probe(definition)) is not None:
             await self._transport.ask(unregister_call(PROBE))  # fails if the account could not remove the probe
@@ -196,9 +203,10 @@ class RestSnapshots(ABC):
         return await self._ask(MOUNTS, mounted)
 
     async def take_snapshot(self, repository: str, name: str, indices: str, *, partial: bool = False) -> None:
-        """If the engine gets the call twice, it answers that the snapshot exists already. That is a success.
+        """Start a snapshot, treating the "already exists" response to a duplicate request as success.
 
-        The engine itself would save nothing, and call that a success too, if no index matches the patterns.
+        The patterns are checked first, because the engine would report success for an empty snapshot if no index
+        matches.
         """
         closed = await self._closed_count()
         if indices != "*" and not partial and not await self._transport.ask(matching_call(indices, closed=closed)):
@@ -217,7 +225,7 @@ class RestSnapshots(ABC):
     async def _with_backups(
         self, seen: Observation, abandoned: tuple[AbandonedHistory, ...], verifications: Verifications
     ) -> Observation:
-        """Return the observation with the backup of each index. Each repository has its own time, and its own fate."""
+        """Add each index's backup to the observation. Repositories time out and fail independently."""
         found = await self._or_none(self.repositories())
         needs_locations = found and (abandoned or verifications.results)
         defined = await self._or_none(self.repository_definitions()) if needs_locations else {}
@@ -245,7 +253,7 @@ class RestSnapshots(ABC):
         return await self._ask(recoveries(_RESTORE_FIELDS, hidden_and_closed=await self._closed_count()), restores)
 
     async def _survey(self, listing: _Listing, seen: Observation, restored: Mapping[str, Restore]) -> None:
-        """Read the repository as far as it answers in time. Note why if that is not all."""
+        """Read a repository within the timeout, and record the reason if the listing is incomplete."""
         try:
             async with active_timeout(self.repository_s):
                 await self._find_newest(listing, seen, restored)
@@ -262,7 +270,10 @@ class RestSnapshots(ABC):
                 self.refused.append(error.message)
 
     async def _find_newest(self, listing: _Listing, seen: Observation, restored: Mapping[str, Restore]) -> None:
-        """Learn the times of all snapshots with a present index. Those that decide must be readable now."""
+        """Load the timestamps of all snapshots that contain an existing index.
+
+        Snapshots selected as backups are always fetched again, to confirm that they are still readable.
+        """
         await self._list(listing)
         present = {index.name for index in seen.indices}
         listing.snapshots = {
@@ -270,7 +281,7 @@ class RestSnapshots(ABC):
         }
         finished = {name for name, one in listing.snapshots.items() if one.state in _FINISHED}
         unknown = finished.intersection(listing.remember())
-        while True:  # each round reads snapshots that it has not read before
+        while True:  # terminates because each iteration fetches new snapshots
             judged = await asyncio.to_thread(with_backups, seen, (), {listing.name: listing.marked()}, restored)
             asked = {one.snapshot for one in judged.backups.values()} - listing.fresh or unknown - listing.fresh
             if not asked:
@@ -279,14 +290,14 @@ class RestSnapshots(ABC):
             if any(listing.snapshots[name].started_at is None for name in asked):  # the others may be gone too
                 await self._detail(listing, finished - listing.fresh)
         lost = sorted(name for name in finished if listing.snapshots[name].started_at is None)
-        if lost:  # the engine says why if it may not leave the snapshot out
+        if lost:  # without ignore_unavailable, the engine reports why a snapshot is unreadable
             await self._read(details_call(listing.name, lost[-1:], all_of_them=True), lambda _: None)
 
     async def _list(self, listing: _Listing) -> None:
         listing.snapshots = await self._read(snapshots_call(listing.name), listed)
 
     async def _detail(self, listing: _Listing, names: Iterable[str]) -> None:
-        """Read the details of these snapshots, a few pages at a time."""
+        """Fetch the details of the given snapshots, several pages in parallel."""
         pages = split_names(_likely_newest_first(names), _PAGE)
 
         async def work() -> None:
@@ -302,7 +313,7 @@ class RestSnapshots(ABC):
                 raise result
 
     async def _read(self, call: Call, read: Callable[[Any], T]) -> T:
-        """Ask for something in a repository. If that is broken, no other node would answer anything else."""
+        """Send a request that reads a repository. Repository errors are not retried, because all nodes would fail."""
         answer: T | str = await self._ask(
             replace(call, answers=_FAILED), lambda body: error_reason(body, "") if "error" in body else read(body)
         )
@@ -315,56 +326,69 @@ class RestSnapshots(ABC):
 
 
 def _likely_newest_first(names: Iterable[str]) -> list[str]:
-    """Return the last name of each series, such as `nightly-*`, then the last but one. Time may run out."""
+    """Sort snapshot names so that the likely newest come first, in case fetching them times out.
+
+    The last name of each series, such as `nightly-*`, comes first, then the second to last, and so on.
+    """
     series: dict[str, list[str]] = {}
     for name in sorted(names, reverse=True):
         series.setdefault(re.split(r"\d", name, maxsplit=1)[0], []).append(name)
     return [name for turn in itertools.zip_longest(*series.values()) for name in turn if name is not None]
 
 
-# calls
+# Requests
 
 
 def snapshots_call(repository: str) -> Call:
-    """List names, states and indices of all snapshots."""
+    """Build the request for the names, states and indices of all snapshots."""
     params = {"verbose": "false", "filter_path": join_fields("snapshots.", ("snapshot", "uuid", "state", "indices"))}
     return Call("GET", f"{_repository(repository)}/_all", params, patience_s=_PATIENCE_S, master=True)
 
 
 def details_call(repository: str, names: Sequence[str], *, all_of_them: bool = False) -> Call:
-    """Return details of some snapshots. The engine leaves out those that it cannot read, or fails: `all_of_them`."""
+    """Build a request for snapshot details. Unreadable snapshots are skipped, or fail it if `all_of_them` is set."""
     params = {"ignore_unavailable": str(not all_of_them).lower(), "filter_path": join_fields("snapshots.", _DETAILS)}
     return Call("GET", f"{_repository(repository)}/{join_names(names)}", params, patience_s=_PATIENCE_S, master=True)
 
 
 def add_repository_call(name: str, settings: Mapping[str, str]) -> Call:
-    """The engine answers 500 if a node cannot use the location. No other node would answer anything else."""
+    """Build the request that registers a shared file system repository.
+
+    The engine returns 500 if a node cannot use the location. Retrying on another node would not help.
+    """
     body = {"type": "fs", "settings": dict(settings)}
     return Call("PUT", _repository(name), body=body, answers=_FAILED, patience_s=_PATIENCE_S, master=True)
 
 
 def register_call(name: str, definition: Mapping[str, object], *, verify: bool) -> Call:
-    """`verify`: each node tries the repository. It stays registered if one fails."""
+    """Build the request that registers a repository.
+
+    With `verify`, every node tests the repository. It stays registered even if a test fails.
+    """
     params = {"verify": str(verify).lower()}
     return Call("PUT", _repository(name), params, definition, answers=_REFUSALS, patience_s=_PATIENCE_S, master=True)
 
 
 def verify_call(name: str) -> Call:
-    """The master writes a test file, and each master-eligible and data node reads it and writes its own."""
+    """Build a repository verification request.
+
+    The master writes a test file, and each master-eligible and data node reads it and writes its own.
+    """
     return Call("POST", f"{_repository(name)}/_verify", answers=_FAILED, patience_s=_PATIENCE_S, master=True)
 
 
 def unregister_call(name: str) -> Call:
-    """The engine forgets the repository, and leaves its files. It refuses that while something uses the repository."""
+    """Build the request that unregisters a repository but keeps its files. It fails if the repository is in use."""
     return Call("DELETE", _repository(name), answers=_REFUSALS, patience_s=_PATIENCE_S, master=True)
 
 
 def take_snapshot_call(
     repository: str, name: str, indices: str, cluster_uuid: str | None, *, closed: bool, partial: bool = False
 ) -> Call:
-    """Start a snapshot. The engine answers before it ends. `closed`: patterns also match closed indices.
+    """Build the request that starts a snapshot without waiting for completion.
 
-    Nothing else in a snapshot names its cluster. Elasticsearch before 7.3 drops the metadata.
+    With `closed`, patterns also match closed indices. The cluster UUID is stored as metadata, because nothing else in a
+    snapshot identifies its cluster. Elasticsearch before 7.3 drops the metadata.
     """
     path = f"{_repository(repository)}/{quote(name, safe='')}"
     body: dict[str, object] = {"indices": indices, "expand_wildcards": "all" if closed else "open"}
@@ -376,7 +400,7 @@ def take_snapshot_call(
 
 
 def matching_call(indices: str, *, closed: bool) -> Call:
-    """Return the indices that names and patterns match. The cluster state needs no privilege for indices."""
+    """Build a request that resolves index patterns. It uses the cluster state, which requires no index privileges."""
     params = {"expand_wildcards": "all" if closed else "open", "filter_path": "metadata.indices.*.state"}
     path = f"/_cluster/state/metadata/{quote(indices, safe=',*')}"
     return Call("GET", path, params, patience_s=STATE_PATIENCE_S, master=True)
@@ -391,11 +415,11 @@ def _repository(name: str) -> str:
     return f"/_snapshot/{quote(name, safe='')}"
 
 
-# answers: each function raises as those of `engine.parse`
+# Response parsers. They raise the same errors as those in `engine.parse`.
 
 
 def repositories(body: Json) -> tuple[RepositorySeen, ...]:
-    """Read `_snapshot/_all`. Nobody can write to a repository of the type `url`."""
+    """Parse a `_snapshot/_all` response. Repositories of type `url` are always read-only."""
     return tuple(
         RepositorySeen(
             name, one["type"] == "url" or parse.flat_value(one.get("settings", {}).get("readonly")) == "true"
@@ -414,7 +438,7 @@ def verification_failure(body: Json) -> str:
 
 
 def definitions(body: Json) -> dict[str, dict[str, object]]:
-    """Return the body that registers each repository. OpenSearch reads its encryption under another name."""
+    """Return the registration body of each repository. OpenSearch expects encryption settings under another key."""
     keys = {"type": "type", "settings": "settings", "crypto_metadata": "crypto_settings"}
     return {name: {keys[key]: one[key] for key in keys if key in one} for name, one in sorted(body.items())}
 
@@ -430,7 +454,7 @@ def listed(body: Json) -> dict[str, SnapshotSeen]:
 
 
 def details(body: Json, cluster_uuid: str | None) -> dict[str, SnapshotSeen]:
-    """Return snapshots by name, without their indices. `cluster_uuid`: of the cluster that has answered."""
+    """Return snapshot details by name, without the indices. `cluster_uuid` identifies the responding cluster."""
     return {one["snapshot"]: _details(one, cluster_uuid) for one in body.get("snapshots", ())}
 
 
@@ -452,7 +476,7 @@ def _details(entry: Json, cluster_uuid: str | None) -> SnapshotSeen:
 
 
 def _state(entry: Json) -> SnapshotState:
-    """A state that Shardlift does not know, such as INCOMPATIBLE, counts as failed."""
+    """Parse a snapshot's state. Unknown states, such as INCOMPATIBLE, are treated as failed."""
     return SnapshotState(entry["state"]) if entry.get("state") in {*SnapshotState} else SnapshotState.FAILED
 
 
@@ -461,7 +485,10 @@ def _moment(millis: int | None) -> datetime | None:
 
 
 def restores(body: Json) -> dict[str, Restore]:
-    """Return the restored indices in `_recovery`. A copy forgets its origin when it moves, or its node restarts."""
+    """Return the restored indices in a recovery API response.
+
+    A shard copy loses its snapshot source when it relocates or its node restarts.
+    """
     found = {}
     for index, value in body.items():
         for entry in sorted(value["shards"], key=lambda one: -one["start_time_in_millis"]):

@@ -1,14 +1,13 @@
-"""Send calls to a cluster. Any node can answer. If none does in time, the error says what each node answered.
+"""HTTP transport with failover between the nodes of a cluster.
 
-A call first goes to the node that answered last. If this node refuses or resets the connection, stays silent for its
-share of the time, or answers 5xx or 429 (it is busy), the next node gets the call. Any other answer ends the call.
+A request goes first to the node that responded last. It moves to the next node if the connection is refused or reset,
+the node's share of the timeout expires, or the status is 5xx or 429. Any other response is final. If a node is alive
+but cannot serve the request (it is shutting down, or there is no elected master), all nodes are retried with
+exponential backoff until the timeout. The error then lists each node's failure. Requests from `RestEngine` are safe to
+retry, because they only set, clear or read values.
 
-If a node is alive but cannot answer (it shuts down, or there is no elected master), we try all nodes again, with longer
-and longer pauses, until the time is over. Each call of `RestEngine` is safe to repeat: it sets, clears or reads.
-
-Redirects are errors: they lead to an address that nobody has named, such as the sign-in page of a proxy.
-
-An answer of another cluster is never an answer (`engine.identity`).
+Redirects are errors, because they lead to an address that the user did not specify, such as a proxy's sign-in page.
+Responses from a different cluster are rejected (`engine.identity`).
 """
 
 from __future__ import annotations
@@ -38,26 +37,31 @@ from shardlift.text.printed import printable
 from shardlift.text.remedy import advise
 
 Json = Any
-"""Decoded JSON. `engine.parse` checks it and turns it into model values."""
+"""Decoded JSON, which `engine.parse` validates and converts to model objects."""
 
 _PAUSE_FIRST_S = 0.05
 _PAUSE_MAX_S = 1.0
-_CONNECTIONS = 10  # to each node
+_CONNECTIONS = 10  # per node
 _LENGTH_MAX = 500
 _ANSWER_MAX = 256 << 20
-_LARGE = 1 << 20  # characters; a thread reads such answers, or other clusters would wait
-_MASTER_SHARE = 0.8  # of an attempt's time; the rest lets the engine's own "no master" answer reach us
+_LARGE = 1 << 20  # characters; larger responses are decoded in a thread to avoid blocking other clusters
+_MASTER_SHARE = 0.8  # fraction of an attempt's timeout; the rest lets the engine's "no master" error arrive
 
 
 class TooLargeError(aiohttp.ClientPayloadError):
-    """An answer exceeds the size limit. A broken or hostile node could send one without an end."""
+    """A response exceeded the size limit. A broken or malicious node could otherwise send an endless one."""
 
 
 class Transport:
-    """Send calls to the nodes of one cluster. `endpoints`: base URLs by node name. `request_timeout_s`: per call.
+    """Sends requests to the nodes of one cluster.
 
-    `authorization` is the HTTP header of that name. `tls`: for HTTPS. `cluster_uuid`: the engine's own id of the
-    cluster, None if it is not known. `node_ids`: see `NodeNames`. `relay`: None to connect directly.
+    `endpoints`: base URLs by node name.
+    `request_timeout_s`: the timeout per request.
+    `authorization`: the value of the Authorization header.
+    `tls`: the context for HTTPS.
+    `cluster_uuid`: the expected cluster UUID, or None if unknown.
+    `node_ids`: see `NodeNames`.
+    `relay`: None to connect directly.
     """
 
     def __init__(
@@ -89,15 +93,15 @@ class Transport:
         self.identity = Identity(tuple(endpoints), self.send, cluster_uuid)
 
     async def ask(self, call: Call) -> Json:
-        """Return the JSON of the answer. Raises EngineError with the call and the answer of each node."""
+        """Send a request with failover, and return the JSON response. Raises EngineError with each node's failure."""
         if call.wait_s:
-            # Find a living node by a short call, so that we do not wait for a dead host as long as for a long poll.
+            # Find a live node with a short request first, so that a dead host cannot use up the long poll's timeout.
             await self.ask(ALIVE)
         with Stopwatch() as stopwatch:
             return await _Attempt(self, call, stopwatch).run()
 
     async def ask_node(self, name: str, call: Call, *, timeout_s: float) -> Json:
-        """Return the answer of this node. Tries once and raises EngineError if it fails."""
+        """Send a request to a specific node, without retries. Raises EngineError on failure."""
         if name not in self._urls:
             raise EngineError(f"{call.method} {call.path}: Shardlift has no address for the node {name}")
         try:
@@ -137,8 +141,8 @@ class Transport:
         raise CallError(_refusal(name, status, error_reason(body, text)), status)
 
     async def _exchange(self, call: Call, url: URL) -> tuple[int, str, str]:
-        """Return the status, the header `Location` and the text of the answer."""
-        if self._closed:  # other calls still run if one of several fails, and nobody would close their new session
+        """Send an HTTP request, and return the status, `Location` header and body of the response."""
+        if self._closed:  # concurrent requests outlive a failed one, and a new session would leak
             raise aiohttp.ClientConnectionError
         self._session = self._session or aiohttp.ClientSession(
             connector=RelayConnector(self._relay, self._tls)
@@ -161,17 +165,17 @@ class Transport:
             return answer.status, answer.headers.get("Location", ""), body.decode("utf-8", "surrogatepass")
 
     async def certificates(self) -> dict[str, datetime]:
-        """Return until when the certificate at each HTTPS URL is valid."""
+        """Return the certificate expiry date for each HTTPS URL."""
         return await served_until(self._urls.values(), self._tls, self._relay)
 
     def order(self) -> tuple[str, ...]:
-        """Return all nodes, first the one that answered last."""
+        """Return the endpoint names in failover order, starting with the one that responded last."""
         names = tuple(self._urls)
         at = names.index(self._last_good)
         return names[at:] + names[:at]
 
     def knows(self, name: str) -> bool:
-        """Return whether we know the address of this node."""
+        """Return whether the node's address is known."""
         return name in self._urls
 
     def answered(self, name: str) -> None:
@@ -185,7 +189,7 @@ class Transport:
 
 
 class _Attempt:
-    """One call that tries the nodes in turn, with the answer of each."""
+    """A request that tries each node in turn and collects their failures."""
 
     def __init__(self, transport: Transport, call: Call, stopwatch: Stopwatch) -> None:
         self._transport = transport
@@ -199,7 +203,7 @@ class _Attempt:
 
     async def run(self) -> Json:
         pause_s = _PAUSE_FIRST_S
-        while True:  # ends by the clock
+        while True:  # bounded by the deadline
             alive = False
             for name, share in self._shares():
                 try:
@@ -224,9 +228,9 @@ class _Attempt:
         return await self._transport.send(name, self._call, timeout_s=share_s, wait_s=wait_s)
 
     def _shares(self) -> Iterator[tuple[str, float]]:
-        """Yield each node with the seconds that it may take: half of the rest, and all of it for the last node.
+        """Yield each node with its timeout in seconds: half of the remaining time, or all of it for the last node.
 
-        `wait_s` and `patience_s` are extra. The first node may use all of them.
+        `wait_s` and `patience_s` are added on top, and the first node may use them in full.
         """
         order = self._transport.order()
         for at, name in enumerate(order):
@@ -236,7 +240,7 @@ class _Attempt:
             yield name, held + (spare if at == len(order) - 1 else spare / 2)
 
     def _judge(self, name: str, error: CallError) -> None:
-        """Note the answer of the node. Raises EngineError if no other node would answer anything else."""
+        """Record a node's failure. Raises EngineError if retrying on another node would not help."""
         reason, status = str(error), error.status
         if isinstance(error.cause, TooLargeError):
             raise EngineError(
@@ -248,7 +252,7 @@ class _Attempt:
             raise EngineError(f"{self._what()}: {reason}", status=status, remedy=remedy) from None
         if _untrusted(error.cause):
             self._remedy = "renew an expired certificate; if it is new, adopt the cluster again with its CA file"
-        # The last try may have almost no time. Its timeout must not hide what the node said before.
+        # The last attempt may have almost no time left, so its timeout must not replace the node's earlier error.
         if name not in self._answers or not isinstance(error.cause, TimeoutError):
             self._answers[name] = reason
         self._status = status if status is not None else self._status
@@ -261,13 +265,13 @@ class _Attempt:
 
 
 def _base(url: str) -> str:
-    """Return the URL with its port. Plain HTTP without one means that of the engines."""
+    """Normalize a base URL. Plain HTTP without an explicit port defaults to 9200."""
     found = URL(url)
     return str(found.with_port(9200) if (found.scheme, found.explicit_port) == ("http", None) else found).rstrip("/")
 
 
 def _refused(cause: Exception | None) -> bool:
-    """Return whether nothing listens there. Then a second round is useless."""
+    """Return whether the connection was refused or the host is unreachable, in which case retrying is pointless."""
     return isinstance(cause, OSError) and cause.errno in (errno.ECONNREFUSED, errno.EHOSTUNREACH, errno.ENETUNREACH)
 
 
@@ -280,7 +284,7 @@ def redirects(status: int | None) -> bool:
 
 
 def _place(asked: URL, target: str) -> str:
-    """Return where a redirect leads, without the parts that can hold a secret."""
+    """Return the target URL of a redirect, without the parts that could contain secrets."""
     try:
         place = asked.join(URL(target)).with_user(None).with_query(None).with_fragment(None)
     except ValueError:
@@ -289,7 +293,7 @@ def _place(asked: URL, target: str) -> str:
 
 
 def remedy_for(status: int | None, *, sent_credentials: bool = True) -> str | None:
-    """Return what to do about a redirect or a refused login, None for other refusals."""
+    """Return the remedy for a redirect, 401 or 403 response, or None for any other status."""
     if redirects(status):
         return "Shardlift does not follow redirects: specify the engine's own URL, with https if it uses TLS"
     if status == HTTPStatus.UNAUTHORIZED and not sent_credentials:
@@ -308,7 +312,7 @@ def remedy_for(status: int | None, *, sent_credentials: bool = True) -> str | No
 
 
 def missing_privilege(reason: str) -> str | None:
-    """Return the action that the engine has refused, such as `cluster:monitor/state`. None if it names none."""
+    """Return the denied action in an error message, such as `cluster:monitor/state`, or None."""
     found = re.search(r"(?:action|no permissions for) \[((?:[^\[\]]|\[\w+\])+)\]", reason)
     return found[1] if found else None
 
@@ -337,12 +341,12 @@ def _refusal(name: str, status: int, reason: str) -> str:
 
 
 def _millis(seconds: float) -> str:
-    """Return a time value as engines write it."""
+    """Format seconds as an engine time value, such as `1500ms`."""
     return f"{int(seconds * 1000)}ms"
 
 
 def error_reason(info: object, fallback: object) -> str:
-    """Return `type: reason` of an engine's error, and its innermost cause if that is new. At most 500 characters."""
+    """Format an error response as `type: reason`, plus its root cause if different, in at most 500 characters."""
     error = info.get("error") if isinstance(info, Mapping) else None
     if isinstance(error, Mapping):
         text = _line(error)
@@ -360,7 +364,7 @@ def _line(error: Mapping[str, object]) -> str:
 
 
 def _innermost(error: Mapping[str, object]) -> Mapping[str, object]:
-    for _ in range(10):  # causes nest, but not deeper than this in a real answer
+    for _ in range(10):  # real responses never nest causes more deeply
         if isinstance(cause := error.get("caused_by"), Mapping):
             error = cause
     return error

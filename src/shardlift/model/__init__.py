@@ -1,4 +1,4 @@
-"""Frozen data that all other folders use. Nothing here reads or writes files, or imports another folder."""
+"""Immutable data types shared by all packages. This package does no file I/O and imports no other layer."""
 
 from shardlift.model.access import Access, SshLogin
 from shardlift.model.cluster import ADOPTED, SSH, Cluster, ClusterStatus, InstanceType, Node, Strategy

@@ -27,9 +27,9 @@ _LOCATION_KEYS = ("uri", "bucket", "container", "location", "path", "base_path")
 class AbandonedHistory:
     """The period from `since` to `until` in which the new version may have run, before the rollback `task_id`.
 
-    `exposed`: the locations that the new version could write to, each with the snapshots known to be from that period.
-    None means unknown, so every location is exposed. `clean`: locations that were seen, after the rollback, without any
-    snapshot newer than `since`.
+    `exposed`: the repository locations that the new version could write to, each with the snapshots known to be from
+    that period. None means unknown, so every location is exposed.
+    `clean`: the locations that had no snapshot newer than `since` when checked after the rollback.
     """
 
     task_id: str
@@ -40,7 +40,7 @@ class AbandonedHistory:
 
     @property
     def directory(self) -> str:
-        """Return a directory name that cannot have existed before this rollback."""
+        """A directory name that cannot have existed before this rollback."""
         return f"{DIRECTORY_PREFIX}{self.task_id[:8]}"
 
     def affects(self, location: str, snapshots: Collection[SnapshotSeen]) -> bool:
@@ -58,7 +58,10 @@ def locate(definition: Definition) -> str:
 def affected_since(
     histories: Sequence[AbandonedHistory], location: str, snapshots: Collection[SnapshotSeen]
 ) -> datetime | None:
-    """Return from when snapshots at this location are unsafe, or None if all are safe. `histories`: oldest first."""
+    """Return the time from which snapshots at this location are unsafe, or None if all are safe.
+
+    `histories` must be sorted oldest first.
+    """
     since = None
     for history in reversed(histories):
         if history.directory in location:
@@ -69,14 +72,17 @@ def affected_since(
 
 
 def taken_since(since: datetime, snapshots: Collection[SnapshotSeen]) -> list[str]:
-    """Return the names of the snapshots that are not known to be older."""
+    """Return the names of the snapshots that started at or after `since`, or whose start time is unknown."""
     return sorted(one.name for one in snapshots if one.started_at is None or one.started_at >= since)
 
 
 def mark_unsafe(
     histories: Sequence[AbandonedHistory], location: str, snapshots: Collection[SnapshotSeen]
 ) -> list[SnapshotSeen]:
-    """Return the snapshots of one repository with `unsafe` set. Those without details never count as backups anyway."""
+    """Return a repository's snapshots with `unsafe` set where it applies.
+
+    Snapshots without details are left unchanged, because they never count as backups.
+    """
     since = affected_since(histories, location, snapshots)
     return [
         replace(one, unsafe=True) if since and one.started_at and one.started_at >= since else one for one in snapshots

@@ -1,4 +1,4 @@
-"""How to reach a cluster that Shardlift did not create, and how to log in there."""
+"""Connection settings and credentials for clusters that Shardlift did not create."""
 
 from __future__ import annotations
 
@@ -10,16 +10,17 @@ DOCKER_CLIENT_VARIABLES = (
     "DOCKER_CERT_PATH", "DOCKER_TLS", "DOCKER_TLS_VERIFY", "DOCKER_API_VERSION", "DOCKER_AUTH_CONFIG",
     "DOCKER_CUSTOM_HEADERS", "DOCKER_DEFAULT_PLATFORM", "DOCKER_BUILDKIT",
 )  # fmt: skip
-"""They must be the same for all Docker commands, so they come from the login on the host, and cannot be stored."""
+"""Variables that must be the same for all Docker commands. They come from the host account and cannot be stored."""
 
 
 @dataclass(frozen=True, slots=True)
 class SshLogin:
-    """The login on the hosts of one cluster. Keys come from the SSH configuration and the SSH agent, never from here.
+    """The SSH settings for a cluster's hosts. Keys always come from the SSH configuration or agent.
 
-    `user` None: the user that the SSH configuration names. `sudo_password` is secret, and only needed where sudo asks.
-    `units`: the systemd unit of each node, by the node's name. `machine`: if set, commands run locally instead of over
-    SSH, and only on the machine with this ID.
+    `user`: None to use the SSH configuration's user.
+    `sudo_password`: a secret, needed only if sudo prompts for it.
+    `units`: the systemd unit of each node, by node name.
+    `machine`: if set, commands run locally instead of over SSH, and only on the machine with this ID.
     """
 
     user: str | None = None
@@ -30,7 +31,7 @@ class SshLogin:
 
 @dataclass(frozen=True, slots=True)
 class ComposeNode:
-    """The service that runs a node. Paths are those inside its container. `user`: the engine's `uid:gid`."""
+    """The Compose service that runs a node. Paths are inside the container, and `user` is the engine's `uid:gid`."""
 
     service: str
     port: int
@@ -42,11 +43,14 @@ class ComposeNode:
 
 @dataclass(frozen=True, slots=True)
 class ComposeProject:
-    """A Docker Compose project. A request has only `directory`, `host` and `variables`, and adoption finds the rest.
+    """A Docker Compose project. A request sets only `directory`, `host` and `variables`; adoption detects the rest.
 
-    `host`: empty for this machine. `sudo`: Docker commands need it. `docker_id`: the ID of the Docker engine. `files`
-    and `env_files`: those with which the containers were created. `nodes`: by node name. `variables`: those that the
-    user's shell provides to Compose. They are secret.
+    `host`: empty for this machine.
+    `sudo`: whether Docker commands require sudo.
+    `docker_id`: the ID of the Docker engine.
+    `files`, `env_files`: the files that the containers were created from.
+    `nodes`: the services, by node name.
+    `variables`: the variables that the user's shell passes to Compose. They are secret.
     """
 
     directory: str
@@ -62,18 +66,20 @@ class ComposeProject:
 
 @dataclass(frozen=True, slots=True)
 class Access:
-    """The REST API of one cluster. Any of the `urls` can answer; each may have a path.
+    """Connection settings for a cluster's REST API. Any of the `urls` can serve requests, and each may have a path.
 
-    `authorization` is the whole HTTP header of that name: basic authentication, an API key or a bearer token.
-    `client_pem` has a client certificate and its private key. Both are secret.
+    `authorization` is the full Authorization header: basic authentication, an API key or a bearer token. `client_pem`
+    contains a client certificate and its private key. Both are secret.
 
-    For HTTPS, the servers' certificates must come from an authority that this machine trusts, or from one in `ca_pem`.
-    `fingerprint` (SHA-256, hexadecimal) pins one certificate of the server's chain instead, and the host name no longer
-    matters. `unverified` accepts any certificate. `pinned_pem` has the pinned certificate, once it is known.
+    For HTTPS, server certificates must be signed by a CA in the system trust store or in `ca_pem`. Alternatively,
+    `fingerprint` (SHA-256, hexadecimal) pins one certificate in the server's chain and disables the host name check.
+    `pinned_pem` holds that certificate once it is known. `unverified` accepts any certificate.
 
-    `ssh`: the login on the cluster's hosts, or None if Shardlift may not work there. `cluster_uuid`: the engine's own
-    id of the cluster, once it is known. `spare_hosts`: the zone of each host to which nodes may move. `node_ids`: the
-    engine's ID of each node, by name. `compose`: the project whose services are the hosts in `urls`.
+    `ssh`: access to the cluster's hosts, or None if Shardlift may not manage them.
+    `cluster_uuid`: the cluster UUID, once it is known.
+    `spare_hosts`: the zone of each host that nodes can move to.
+    `node_ids`: the engine's node IDs, by name.
+    `compose`: the project whose service names are the hosts in `urls`.
     """
 
     urls: tuple[str, ...]

@@ -1,6 +1,6 @@
-"""Which snapshot is the backup of an index, and from which one a searchable snapshot reads.
+"""Determines which snapshot backs up each index, and which one each searchable snapshot is mounted from.
 
-Real and simulated clusters share this.
+Used by both real and simulated clusters.
 """
 
 from __future__ import annotations
@@ -13,12 +13,12 @@ from shardlift.model.observation import BackupSeen, IndexSeen, Observation
 from shardlift.model.snapshot import RepositorySeen, SnapshotSeen, SnapshotState, VerificationStatus
 
 REPOSITORY = "shardlift"
-"""The repository of a cluster that Shardlift has created."""
+"""The name of the snapshot repository in clusters created by Shardlift."""
 
-# The engines read the times of a snapshot from a clock that ticks every 200 ms, and later on a busy master.
+# Snapshot timestamps come from a clock that updates every 200 ms, or less often on a busy master.
 _LAG = timedelta(seconds=1)
 _NEVER = datetime.min.replace(tzinfo=UTC)
-# The settings of a mounted index with the name and the id of its snapshot: in Elasticsearch, and in OpenSearch.
+# The index settings that hold a mounted snapshot's name and UUID, in Elasticsearch and in OpenSearch.
 _MOUNTED = (
     ("index.store.snapshot.snapshot_name", "index.store.snapshot.snapshot_uuid"),
     ("index.searchable_snapshot.snapshot_id.name", "index.searchable_snapshot.snapshot_id.uuid"),
@@ -27,7 +27,7 @@ _MOUNTED = (
 
 @dataclass(frozen=True, slots=True)
 class Restore:
-    """The snapshot from which an index was restored. `index`: its name in that snapshot."""
+    """The snapshot that an index was restored from. `index` is its name in that snapshot."""
 
     at: datetime
     repository: str
@@ -37,19 +37,22 @@ class Restore:
 
 @dataclass(frozen=True, slots=True)
 class Mount:
-    """A searchable snapshot: an index that reads its documents from a snapshot. `uuid`: of that snapshot."""
+    """An index mounted as a searchable snapshot. `uuid` identifies the snapshot."""
 
     index: str
     snapshot: str
     uuid: str
 
     def needs(self, snapshot: SnapshotSeen) -> bool:
-        """Return whether this is its snapshot. The id decides, because a repository can have several names."""
+        """Return whether the index is mounted from the given snapshot.
+
+        UUIDs take precedence over names, because a repository can be registered under several names.
+        """
         return self.uuid == snapshot.uuid if self.uuid and snapshot.uuid else self.snapshot == snapshot.name
 
 
 def mounts(settings: Mapping[str, Mapping[str, str]]) -> tuple[Mount, ...]:
-    """Return the mounted indices. `settings`: flat, by index."""
+    """Return the indices mounted as searchable snapshots, given the flat settings of each index."""
     return tuple(
         Mount(index, own.get(name, ""), own.get(uuid, ""))
         for index, own in sorted(settings.items())
@@ -59,9 +62,9 @@ def mounts(settings: Mapping[str, Mapping[str, str]]) -> tuple[Mount, ...]:
 
 
 def own_repository(repositories: Sequence[RepositorySeen], bucket: str) -> RepositorySeen | None:
-    """Return the repository that Shardlift uses on an adopted cluster, None if it would have to guess.
+    """Return the repository to use on an adopted cluster, or None if the choice is ambiguous.
 
-    That is the one with the name of the bucket, else `shardlift`, else the only writable one, else the only one.
+    In order of preference: the one named after the bucket, `shardlift`, the only writable one, or the only one.
     """
     by_name = {one.name: one for one in repositories}
     left = [one for one in repositories if not one.read_only] or repositories
@@ -74,7 +77,10 @@ def with_backups(
     snapshots: Mapping[str, Iterable[SnapshotSeen]],
     restores: Mapping[str, Restore],
 ) -> Observation:
-    """Return the observation with the backup of each index. `snapshots`: by repository. `restores`: by index."""
+    """Return the observation with the latest valid backup of each index.
+
+    `snapshots` is keyed by repository, and `restores` by index.
+    """
     left = {index.name: index for index in seen.indices}
     backups: dict[str, BackupSeen] = {}
     uncounted: dict[str, str] = {}
@@ -103,12 +109,12 @@ def with_backups(
 
 
 def _order(snapshot: SnapshotSeen) -> tuple[datetime, datetime]:
-    """A snapshot has the documents of its start."""
+    """Return a key that sorts snapshots by start time, which determines the documents that they contain."""
     return snapshot.started_at or _NEVER, snapshot.ended_at or _NEVER
 
 
 def _discount(snapshot: SnapshotSeen) -> str | None:
-    """Return why the snapshot is not a backup of any index, or None."""
+    """Return why the snapshot cannot count as a backup of any index, or None."""
     if snapshot.foreign:
         return "belongs to a different cluster"
     if snapshot.unsafe:
@@ -119,9 +125,9 @@ def _discount(snapshot: SnapshotSeen) -> str | None:
 
 
 def _doubt(repository: str, snapshot: SnapshotSeen, index: IndexSeen, restore: Restore | None) -> str | None:
-    """Return why the snapshot may contain another index of the same name, None if it contains this one.
+    """Return why the snapshot may contain a different index of the same name, or None if it contains this one.
 
-    No engine reports the id that an index has in a snapshot, so we compare times.
+    No engine reports the index IDs in a snapshot, so timestamps are compared instead.
     """
     if snapshot.state is SnapshotState.RUNNING:
         return "is still running"
@@ -130,7 +136,7 @@ def _doubt(repository: str, snapshot: SnapshotSeen, index: IndexSeen, restore: R
     created = index.settings.get("index.creation_date", "")
     if created.isdecimal() and _before(snapshot, int(created) / 1000):
         return f"was taken before {index.name} was created"
-    # A restored index keeps the date of its origin. A mounted one recovers from its snapshot at each start.
+    # A restored index keeps its original creation date. A mounted index recovers from its snapshot on every start.
     if restore is not None and not index.searchable_snapshot:
         origin = (restore.repository, restore.snapshot, restore.index) == (repository, snapshot.name, index.name)
         if not origin and _before(snapshot, restore.at.timestamp()):

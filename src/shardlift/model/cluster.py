@@ -1,4 +1,4 @@
-"""Clusters and nodes as Shardlift stores them. `observation` has what a running cluster reports."""
+"""Stored cluster and node records. See `observation` for the state that a running cluster reports."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from shardlift.model.verification import Verifications
 
 
 class Strategy(Choice):
-    """What happens to the shard copies of a node while it is upgraded; see the table in docs/strategies.md."""
+    """How a node's shard copies are handled during its upgrade. See docs/strategies.md."""
 
     DRAIN = "drain"
     IN_PLACE = "in_place"
@@ -30,12 +30,12 @@ class Strategy(Choice):
 
     @property
     def keeps_data(self) -> bool:
-        """Whether a node comes back with the data path that it had."""
+        """Whether a node restarts with its existing data directory."""
         return not self.empties
 
 
 class InstanceType(Choice):
-    """The type of a node, as the CSS API names it."""
+    """A node type in the CSS API."""
 
     ESS = "ess"
     COLD = "ess-cold"
@@ -44,7 +44,7 @@ class InstanceType(Choice):
 
 
 class ClusterStatus(StrEnum):
-    """CSS status words: 100 being created, 200 available, 303 unavailable."""
+    """Cluster status codes in the CSS API."""
 
     CREATING = "100"
     AVAILABLE = "200"
@@ -52,21 +52,21 @@ class ClusterStatus(StrEnum):
 
 
 ADOPTED = "adopted"
-"""The driver of clusters that somebody else has created, and whose hosts Shardlift cannot reach."""
+"""The driver for adopted clusters without host access."""
 
 SSH = "ssh"
-"""The driver of clusters that somebody else has created, and whose hosts Shardlift reaches over SSH."""
+"""The driver for adopted clusters whose hosts are managed over SSH."""
 
 HERE, COMPOSE, COMPOSE_SSH = "here", "compose", "compose-ssh"
-"""The drivers of adopted systemd units on this machine, and of Compose projects on this machine and over SSH."""
+"""The drivers for local systemd units, local Compose projects, and Compose projects over SSH."""
 
 
 @dataclass(frozen=True, slots=True)
 class Node:
-    """One node: its identity, which never changes, and the image it is meant to run.
+    """A stored node, with its permanent identity and the image that it should run.
 
-    `address`, `http_port` and `transport_port` stay through an upgrade. `roles` are the engine's own role words, empty
-    for the engine's default (data, ingest, master-eligible). `rest_url`: None for plain HTTP at the address.
+    `address`, `http_port` and `transport_port` do not change during an upgrade. `roles` uses the engine's role names,
+    and is empty for the default roles (data, ingest, master-eligible). `rest_url` is None for plain HTTP at `address`.
     """
 
     id: str
@@ -89,11 +89,14 @@ class Node:
 
 @dataclass(frozen=True, slots=True)
 class Cluster:
-    """One cluster with its nodes, in node order. `busy_with` is the kind of its unfinished task, None when idle.
+    """A stored cluster and its nodes, in order.
 
-    `traffic_hook`: what may be shown of it (`TrafficHook.document`), None when it has none. `access`: how to reach an
-    adopted cluster (`model.Access`), encrypted. `site`: only processes of this site reach its hosts. `kept`: None
-    unless its hosts keep what a rollback needs. `abandoned`: what its rollbacks discarded, oldest first.
+    `busy_with`: the kind of its unfinished task, or None if idle.
+    `traffic_hook`: the hook without secrets (`TrafficHook.document`), if any.
+    `access`: the encrypted connection settings of an adopted cluster (`model.Access`).
+    `site`: only processes at this site can reach its hosts.
+    `kept`: the rollback data on its hosts, if any.
+    `abandoned`: the histories discarded by rollbacks, oldest first.
     `verifications`: the recorded results for its snapshot repositories.
     """
 
@@ -121,18 +124,18 @@ class Cluster:
     verifications: Verifications = field(default_factory=Verifications)
 
     def node(self, name: str) -> Node:
-        """The node of that name. Raises KeyError when there is none."""
+        """Return the node with the given name. Raises KeyError if there is none."""
         for node in self.nodes:
             if node.name == name:
                 return node
         raise KeyError(name)
 
     def find(self, ref: str) -> Node | None:
-        """Return the node with this id or name, also by the name that earlier releases would have given it."""
+        """Return the node with the given ID or name, or None. Legacy node names are also accepted."""
         found = (node for name in (ref, present_name(ref)) for node in self.nodes if name in (node.id, node.name))
         return next(found, None)
 
 
 def present_name(name: str) -> str:
-    """Return today's name of a master or a client, for that which earlier releases gave it. Other names stay."""
+    """Convert a legacy master or client node name to the current format. Other names are returned unchanged."""
     return name.replace("-ess-master-emn-", "-ess-master-esn-").replace("-ess-client-ecn-", "-ess-client-esn-")

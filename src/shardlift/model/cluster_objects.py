@@ -1,4 +1,4 @@
-"""What an application needs besides its indices: templates, pipelines, stored scripts, lifecycle policies, aliases."""
+"""Cluster objects that applications depend on: templates, pipelines, stored scripts, lifecycle policies and aliases."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ Body = Mapping[str, Any]
 
 
 class ObjectKind(StrEnum):
-    """In the order of creation: a kind can only refer to itself and to those before it."""
+    """The kinds of cluster objects, in creation order. An object can only refer to its own kind or earlier ones."""
 
     STORED_SCRIPT = "stored_script"
     INGEST_PIPELINE = "ingest_pipeline"
@@ -41,7 +41,7 @@ _PATHS = {
 
 
 def kind_label(kind: str) -> str:
-    """Return a kind such as `ilm_policy` as it appears in a sentence."""
+    """Format an object kind for display, such as "ILM policy" for `ilm_policy`."""
     return kind.replace("_", " ").replace("ilm", "ILM").replace("ism", "ISM")
 
 
@@ -58,12 +58,13 @@ class IndexLinks:
 
 @dataclass(frozen=True, slots=True)
 class ClusterObjects:
-    """The objects of a cluster at one moment. Saved with snapshots, so new fields need defaults.
+    """A cluster's objects at a point in time. They are saved with snapshots, so new fields need defaults.
 
-    `definitions`: the request body that creates each object. `aliases`: their definitions, by index or data stream;
-    None if only the name is readable. `data_streams`: their backing indices, the write index last. `ism_policies`: the
-    policy of each index that ISM manages. `unreadable`: what Shardlift could not read, usually for lack of
-    a permission.
+    `definitions`: the request body that creates each object.
+    `aliases`: alias definitions by index or data stream. A definition is None if only the name is readable.
+    `data_streams`: the backing indices of each data stream, with the write index last.
+    `ism_policies`: the policy of each index managed by ISM.
+    `unreadable`: what could not be read, usually because of a missing permission.
     """
 
     definitions: Mapping[ObjectKind, Mapping[str, Body]] = field(default_factory=dict)

@@ -1,7 +1,7 @@
-"""A comparison of the answers of two versions on the same data.
+"""Data types for comparing the responses of two engine versions on the same data.
 
-`Comparison` and its parts are stored, and have no value of a document or a query. `Query`, `Request`, `Reply` and
-`Example` have such values, and exist only in memory.
+`Comparison` and its parts are stored, and contain no values from documents or queries. `Query`, `Request`, `Reply` and
+`Example` do contain such values, and exist only in memory.
 """
 
 from __future__ import annotations
@@ -18,12 +18,12 @@ _OF_ANSWERS = (
 
 
 def decides_answers(setting: str) -> bool:
-    """Return whether the sandbox needs this setting of a node or a cluster."""
+    """Return whether a node or cluster setting can affect query results, and so must be copied to the sandbox."""
     return setting.startswith(_OF_ANSWERS)
 
 
 class Origin(StrEnum):
-    """Where a query comes from: the operator's file, the running cluster, or the mappings."""
+    """The origin of a query: the operator's file, captured from the running cluster, or generated from mappings."""
 
     FILE = auto()
     CAUGHT = auto()
@@ -31,9 +31,10 @@ class Origin(StrEnum):
 
 
 class Source(StrEnum):
-    """What a request tests. The last three divide `Origin.MADE`, whose values are promised.
+    """The category of a compared request. The last three subdivide `Origin.MADE`, whose public value cannot change.
 
-    `OBJECTS`: scripts, pipelines, templates and aliases. `DOCUMENTS`: stored ones, indexed and analyzed again.
+    `OBJECTS` covers scripts, pipelines, templates and aliases. `DOCUMENTS` covers stored documents that are indexed and
+    analyzed again.
     """
 
     FILE = auto()
@@ -48,7 +49,7 @@ SOURCES = {Origin.FILE: Source.FILE, Origin.CAUGHT: Source.CAPTURED, Origin.MADE
 
 
 class Change(StrEnum):
-    """What differs, the worst first."""
+    """The kinds of differences between two versions, most severe first."""
 
     START = auto()
     FAILS = auto()
@@ -69,7 +70,7 @@ class Change(StrEnum):
 
     @property
     def breaks(self) -> bool:
-        """Whether something fails, or finds other documents."""
+        """Whether the change causes failures or makes queries match different documents."""
         return self.rank < Change.ORDER.rank
 
     @property
@@ -79,10 +80,16 @@ class Change(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Query:
-    """What both versions get. `indices`: names or patterns, none for all. `endpoint`: the rest of the path.
+    """A query that is sent to both versions.
 
-    `label`, `field`: what a made query tries. `line`: in the operator's file. `volatile`: its hits vary anyway.
-    `logged`: it is from a slow log. `objects`: labels of the stored objects that it uses. `scripts`: their source.
+    `indices`: names or patterns, or empty for all.
+    `endpoint`: the rest of the request path.
+    `label`, `field`: what a generated query tests.
+    `line`: its line number in the operator's file.
+    `volatile`: its hits vary regardless of the version.
+    `logged`: it comes from a slow log.
+    `objects`: the labels of the stored objects that it uses.
+    `scripts`: the script source of those objects.
     """
 
     origin: Origin
@@ -107,23 +114,23 @@ class Query:
 
     @property
     def simulates(self) -> bool:
-        """Whether it runs documents through an ingest pipeline."""
+        """Whether the query runs documents through an ingest pipeline."""
         return (self.endpoint[0], self.endpoint[-1]) == ("_ingest", "_simulate")
 
     @property
     def only_validates(self) -> bool:
-        """Whether it has the definition of an ingest pipeline, but no input."""
+        """Whether the query only validates an ingest pipeline definition, without input documents."""
         return self.simulates and self.volatile
 
     @property
     def writes(self) -> bool:
-        """Whether it is a stored document that is written again."""
+        """Whether the query indexes a stored document again."""
         return self.origin is Origin.MADE and self.endpoint[0] == "_doc"
 
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """A request to the sandbox. `path` has the parameters, too. A text as `body` has lines of JSON."""
+    """A request to the sandbox. `path` includes the query string, and a string `body` is newline-delimited JSON."""
 
     method: str
     path: str
@@ -132,7 +139,10 @@ class Request:
 
 @dataclass(frozen=True, slots=True)
 class Reply:
-    """`status` is 0 if no whole answer has arrived. `body`: decoded JSON. `warnings`: the texts of those headers."""
+    """A response from the sandbox.
+
+    `status` is 0 if no complete response arrived. `body` is decoded JSON, and `warnings` holds the Warning headers.
+    """
 
     status: int = 0
     body: Any = None
@@ -142,9 +152,12 @@ class Reply:
 
 @dataclass(frozen=True, slots=True)
 class Room:
-    """What a host has for a sandbox. `problem`: why it can have none. `installed`: such as `opensearch:2.19.4`.
+    """The resources available for a sandbox on a host.
 
-    `beside_data`: the sandbox would be on a disk of the node's data. `repositories`: folders of `path.repo`.
+    `problem`: why the host cannot run a sandbox.
+    `installed`: the installed release, such as `opensearch:2.19.4`.
+    `beside_data`: the sandbox would share a disk with the node's data.
+    `repositories`: the directories in `path.repo`.
     """
 
     problem: str = ""
@@ -158,7 +171,7 @@ class Room:
 
 @dataclass(frozen=True, slots=True)
 class Described:
-    """An index as the cluster state has it. `settings` are flat."""
+    """An index definition from the cluster state, with flat settings."""
 
     name: str
     settings: Mapping[str, Any]
@@ -168,7 +181,7 @@ class Described:
 
 @dataclass(frozen=True, slots=True)
 class Copied:
-    """An index in the sandbox. `snapshot`: empty for a sample."""
+    """An index copied to the sandbox. `snapshot` is empty if its documents were sampled."""
 
     index: str
     documents: int
@@ -177,7 +190,7 @@ class Copied:
 
 @dataclass(frozen=True, slots=True)
 class Omitted:
-    """Indices, or lines of the operator's file, that were left out for one reason. `names`: the first of `count`."""
+    """Indices or query file lines that were skipped for the same reason. `names` lists only the first few."""
 
     reason: str
     count: int
@@ -186,10 +199,13 @@ class Omitted:
 
 @dataclass(frozen=True, slots=True)
 class Difference:
-    """All queries that differ for one cause. `queries`: how many, by their origin. `lines`: in the operator's file.
+    """A group of queries whose results differ for the same reason.
 
-    `shape`, `old` and `new` are one of them and its answers, without values. `scoring`: the finding about scores and
-    the order that follows from them. `sources`: empty in the records of 1f3a1b29.
+    `queries`: the number of queries, by origin.
+    `lines`: their line numbers in the operator's file.
+    `shape`, `old`, `new`: an example query and its two responses, with values removed.
+    `scoring`: the difference concerns scores and the resulting order.
+    `sources`: empty in records written by 1f3a1b29.
     """
 
     change: Change
@@ -222,7 +238,7 @@ class Difference:
 
 @dataclass(frozen=True, slots=True)
 class Tally:
-    """Numbers of requests. `different`, `rescored` and `warned` are among the `compared` ones, and may overlap."""
+    """Request counts for a comparison. `different`, `rescored` and `warned` are part of `compared`, and may overlap."""
 
     compared: int = 0
     different: int = 0
@@ -233,7 +249,7 @@ class Tally:
 
 @dataclass(frozen=True, slots=True)
 class Example:
-    """The example of a `Difference` with its values."""
+    """An example request and its responses for a `Difference`, including the actual values."""
 
     request: str
     old: str
@@ -242,7 +258,10 @@ class Example:
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """`compared`: how many queries both versions got, by their origin. `notes`: what else the operator must know."""
+    """The result of a comparison.
+
+    `compared` counts the queries sent to both versions, by origin. `notes` has further information for the operator.
+    """
 
     copied: tuple[Copied, ...] = ()
     indices_left_out: tuple[Omitted, ...] = ()
@@ -255,7 +274,7 @@ class Outcome:
 
     @property
     def ok(self) -> bool:
-        """The verdict without a gate."""
+        """Whether queries were compared and no breaking change was found. This ignores any configured gate."""
         return bool(self.compared) and not any(one.change.breaks for one in self.differences)
 
     @property
@@ -269,11 +288,14 @@ class Outcome:
 
 @dataclass(frozen=True, slots=True)
 class Comparison:
-    """What an operator has asked for, and its `outcome` once it has one. Releases are such as `opensearch:2.19.4`.
+    """A requested comparison of two releases, such as `opensearch:2.19.4`, with its outcome once available.
 
-    `node`: the sandbox is on its host. `patterns`: of indices; none for one of each shape. `listen_s`: None while the
-    sandbox starts. `file_digest`: of the operator's queries, empty without any. `unread`: the lines that are no query.
-    `fail_on`: the selectors of the gate, if there is one.
+    `node`: the node whose host runs the sandbox.
+    `patterns`: index patterns, or empty to select one index of each structure.
+    `listen_s`: how long to capture queries, or None to capture while the sandbox starts.
+    `file_digest`: the digest of the operator's queries, or empty if there are none.
+    `unread`: the lines that could not be parsed as queries.
+    `fail_on`: the gate's selectors, if any.
     """
 
     source: str

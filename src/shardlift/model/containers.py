@@ -1,4 +1,4 @@
-"""Advice about containers that several layers give."""
+"""Container-related remedies shared by several layers."""
 
 from __future__ import annotations
 
@@ -12,9 +12,10 @@ from shardlift.text.remedy import advise
 def advise_mount(
     container: str, path: str, copy: str, user: str = "1000:1000", *, also: Sequence[tuple[str, str]] = ()
 ) -> str:
-    """Return how to move a directory out of a container, into the new directory `copy`. `also`: more such pairs.
+    """Return instructions for moving a directory out of a container into the new host directory `copy`.
 
-    `docker cp` does not keep the owner, even with `-a`. The default `user` is that of the vendors' images.
+    `also` lists more (path, copy) pairs. `docker cp` does not preserve ownership, even with `-a`. The default `user`
+    matches the vendors' images.
     """
     steps = command(
         "mkdir {} && docker stop -t 120 {} && docker cp {} {} && sudo chown -R {} {}",

@@ -1,4 +1,4 @@
-"""When a task keeps all nodes of its cluster away. The task alone says that."""
+"""Derives the downtime of a full-cluster restart from the task's journal."""
 
 from __future__ import annotations
 
@@ -9,21 +9,21 @@ from shardlift.model.task import StepRow, StepStatus, Task, TaskStatus
 
 
 def down_since(task: Task) -> datetime | None:
-    """Return when a task with a downtime began to stop its nodes. None before that, and for all other tasks."""
+    """Return when a full-cluster restart began stopping nodes. Return None before that, and for other tasks."""
     rows = task.steps if task.plan.downtime else ()
     return min((_began(task, row, row.begin) for row in rows if row.begin and _stops(task, row)), default=None)
 
 
 def back_at(task: Task) -> datetime | None:
-    """Return when the cluster served its clients again after the downtime. None until then."""
+    """Return when the cluster became available again after the downtime, or None if it has not yet."""
     rows = (row for row in task.steps if row.order == SubStep.CLUSTER_REJOIN) if task.plan.downtime else ()
     return min((row.end for row in rows if row.status is StepStatus.SUCCESS and row.end is not None), default=None)
 
 
 def downtime_s(task: Task, undone: Task | None = None) -> float | None:
-    """Return for how long the cluster was down. None until it is back.
+    """Return the duration of the downtime in seconds, or None if it has not ended.
 
-    An automatic rollback continues the downtime of the upgrade `undone`.
+    For an automatic rollback, this includes the downtime of the failed upgrade `undone`.
     """
     since, back = down_since(task), back_at(task)
     if task.plan.automatic:
@@ -32,9 +32,9 @@ def downtime_s(task: Task, undone: Task | None = None) -> float | None:
 
 
 def in_downtime(task: Task | None) -> bool:
-    """Return whether a running task has the cluster down on purpose. Asking it would only cost time.
+    """Return whether a running task has intentionally stopped the cluster, so that querying it would waste time.
 
-    An automatic rollback counts from its beginning, because the failed upgrade has stopped all nodes.
+    An automatic rollback counts from its start, because the failed upgrade has already stopped all nodes.
     """
     if task is None or task.status is not TaskStatus.RUNNING or not task.plan.downtime:
         return False
@@ -42,14 +42,18 @@ def in_downtime(task: Task | None) -> bool:
 
 
 def left_down(task: Task) -> bool:
-    """Return whether the task has ended in the middle of its downtime, and has not started its nodes again."""
+    """Return whether the task ended during its downtime without restarting the nodes."""
     rows = task.steps if task.plan.downtime and task.status is not TaskStatus.RUNNING else ()
     stopped = any(row.order == SubStep.NODE_SHUTDOWN and row.status is StepStatus.SUCCESS for row in rows)
     return stopped and back_at(task) is None
 
 
 def _began(task: Task, stop: StepRow, begin: datetime) -> datetime:
-    """A sub-step keeps the begin of its first attempt. A retry has also repeated the one before it."""
+    """Return when the latest attempt to shut down a node started.
+
+    A sub-step keeps the start time of its first attempt. A retry also repeats the preceding sub-step, so that one's end
+    time is used if it is later.
+    """
     return max(begin, task.steps_of(stop.node)[SubStep.CONFIGURATION_BACKUP].end or begin)
 
 

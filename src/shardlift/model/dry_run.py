@@ -1,4 +1,4 @@
-"""The result of a dry run: where the copies of each node go, and which copies cannot move."""
+"""Dry run results: where each node's shard copies would move, and which cannot move."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from shardlift.model.plan import FinalBalancing, Leaving
 
 @dataclass(frozen=True, slots=True)
 class Inflow:
-    """The copies that one node receives from an evacuated one."""
+    """The shard copies that a node receives from an evacuated node."""
 
     node: str
     copies: int
@@ -21,13 +21,16 @@ class Inflow:
 
 @dataclass(frozen=True, slots=True)
 class NodeForecast:
-    """What happens to the copies on one node of the plan.
+    """The predicted shard movements for one node of a plan.
 
-    `batch` counts from 1. `copies` and `size_bytes` move away before the node stops. `targets` are the nodes that
-    receive most of them, and `other_targets` counts the others. Copies that cannot move are `kept` if they are started
-    on another node too, else `held`. The engine removes `dropped` copies while the node is excluded
-    (`auto_expand_replicas`). It makes `rebuilt` copies (`rebuilt_bytes`) once the node is back. With `in_place`,
-    `waiting` copies stay on the disk of the node; `alone` counts those of them that are started nowhere else.
+    `batch`: the node's batch number, starting at 1.
+    `copies`, `size_bytes`: what moves off the node before it stops.
+    `targets`: the nodes that receive most of these copies. `other_targets` counts the remaining nodes.
+    `kept`: copies that cannot move, but are also started on another node.
+    `held`: copies that cannot move, and are started nowhere else.
+    `dropped`: copies that the engine removes while the node is excluded (`auto_expand_replicas`).
+    `rebuilt`, `rebuilt_bytes`: copies that the engine creates after the node rejoins.
+    `waiting`: copies that stay on the node's disk with `in_place`. `alone` counts those started nowhere else.
     """
 
     name: str
@@ -49,10 +52,12 @@ class NodeForecast:
 
 @dataclass(frozen=True, slots=True)
 class Stuck:
-    """Shard copies of one index on one node that cannot move, mainly because of the allocation decider `decider`.
+    """Shard copies of one index that cannot move off a node.
 
-    `held`: no other node has them started, so the evacuation cannot end. `shards` has the numbers of the first ones.
-    `decisions` explain the first copy: one answer per decider, which counts the nodes.
+    `decider`: the allocation decider that is mainly responsible.
+    `held`: no other node has a started copy, so the evacuation cannot finish.
+    `shards`: the first few shard numbers.
+    `decisions`: the explanation for the first copy, with one entry per decider that includes a node count.
     """
 
     index: str
@@ -66,7 +71,7 @@ class Stuck:
 
 @dataclass(frozen=True, slots=True)
 class DiskPeak:
-    """The largest use of a node's disk at any time of the plan. `total_bytes` is None if the size is unknown."""
+    """A node's peak disk usage during a plan. `total_bytes` is None if the disk size is unknown."""
 
     node: str
     used_bytes: int
@@ -75,13 +80,15 @@ class DiskPeak:
 
 @dataclass(frozen=True, slots=True)
 class Forecast:
-    """The dry run of a plan.
+    """The result of a plan's dry run.
 
-    `stuck` lists up to 100 entries that block an evacuation, then up to 100 others. The `unlisted` fields count the
-    copies beyond that. `first_moves` are the moves off the first evacuated node, which the engine can confirm.
-    `waiting` counts copies that have no node in the end. `exhaustive` is False if the dry run did not try every node
-    for every copy; a `stuck` copy may then have a place after all. `leaving` has, by node name, what moves before the
-    node stops. The field `balancing` has the final balancing after the last node, None if none is necessary.
+    `stuck`: up to 100 entries that block an evacuation, then up to 100 others.
+    `unlisted_held`, `unlisted_kept`: the number of copies beyond these limits.
+    `first_moves`: the moves off the first evacuated node, which the engine can validate.
+    `waiting`: the number of copies that remain unassigned at the end.
+    `exhaustive`: False if not every node was tried for every copy, so a stuck copy may still be movable.
+    `leaving`: what moves off each node before it stops, by node name.
+    `balancing`: the final rebalancing after the last node, or None if none is needed.
     """
 
     strategy: Strategy
@@ -98,15 +105,15 @@ class Forecast:
 
     @property
     def copies(self) -> int:
-        """Return the number of copies that move or are rebuilt."""
+        """The number of shard copies that are moved or rebuilt."""
         return sum(node.copies + node.rebuilt for node in self.nodes)
 
     @property
     def size_bytes(self) -> int:
-        """Return the bytes that the nodes copy."""
+        """The total bytes transferred between nodes."""
         return sum(node.size_bytes + node.rebuilt_bytes for node in self.nodes)
 
     @property
     def ends(self) -> bool:
-        """Return whether every evacuation can end."""
+        """Whether every node evacuation can finish."""
         return not self.unlisted_held and not any(one.held for one in self.stuck)

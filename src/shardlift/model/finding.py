@@ -1,4 +1,4 @@
-"""The result of a rule."""
+"""Findings reported by rules."""
 
 from __future__ import annotations
 
@@ -9,18 +9,18 @@ from typing import Any
 
 from shardlift.text.remedy import Remedy, get_commands
 
-NAMES_KNOWN = "names_known"  # the rule that warns of a name in a list that matches no node
+NAMES_KNOWN = "names_known"  # the rule that warns when a listed name matches no node
 
 
 class Severity(StrEnum):
-    """BLOCK stops the operation. Shardlift reports WARN and continues."""
+    """The severity of a finding. BLOCK stops the operation, while WARN is only reported."""
 
     BLOCK = "block"
     WARN = "warn"
 
 
 class FindingTag(StrEnum):
-    """What a verdict or a job must know about a finding, besides its rule and its severity."""
+    """An additional classification of a finding, used by verdicts and jobs."""
 
     PASSES_BY_ITSELF = "passes_by_itself"
     NODE_WOULD_NOT_START = "node_would_not_start"
@@ -32,9 +32,9 @@ class FindingTag(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """One result of a rule: the node, index or cluster (`subject`), the reason, the evidence, and the remedy.
+    """A result that a rule reports about a node, index or cluster (`subject`), with a reason, evidence and remedy.
 
-    `tag` is neither stored nor sent. `commands`: those in the remedy, taken from it if it is a `Remedy`.
+    `tag` is never stored or serialized. `commands` lists the remedy's commands, taken from it if it is a `Remedy`.
     """
 
     rule: str
@@ -51,7 +51,7 @@ class Finding:
 
     @classmethod
     def from_dict(cls, found: Mapping[str, Any]) -> Finding:
-        """Reverse `as_dict`. Unknown fields are ignored, because they may come from a newer server."""
+        """Deserialize the output of `as_dict`, ignoring unknown fields that a newer server may send."""
         remedy = Remedy(found["remedy"], found.get("commands", ()))
         severity = Severity(found["severity"])
         return cls(found["rule"], severity, found["subject"], found["reason"], found["evidence"], remedy)

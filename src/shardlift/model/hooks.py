@@ -1,4 +1,4 @@
-"""The traffic hook of a cluster: how its load balancer stops sending clients to a node before the node stops."""
+"""Traffic hooks, which remove a node from its load balancer before the node stops."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _PLACEHOLDER = re.compile(rf"{{({'|'.join(PLACEHOLDERS)})}}")
 
 
 class HookKind(Choice):
-    """What the hook calls."""
+    """The mechanism that a traffic hook uses."""
 
     COMMAND = "command"
     HTTP = "http"
@@ -24,30 +24,30 @@ class HookKind(Choice):
 
 
 class TrafficAction(StrEnum):
-    """What the hook must do with a node. The placeholder `{action}` has this value."""
+    """The action that a traffic hook performs on a node, passed as the `{action}` placeholder."""
 
     REMOVE = "remove"
     RETURN = "return"
 
 
 class Leftovers(Choice):
-    """What the task does if requests are still in flight after the time limit."""
+    """What a task does if requests are still in flight after the timeout."""
 
     FAIL = "fail"
     GO_ON = "go-on"
 
 
-# Clients do not use dedicated masters, so load balancers do not know them.
+# Dedicated masters serve no clients, so they are not behind load balancers.
 USUAL_TYPES = (InstanceType.ESS, InstanceType.COLD, InstanceType.CLIENT)
 
 
 @dataclass(frozen=True, slots=True)
 class TrafficHook:
-    """What to call, for which types of nodes, and how long to wait.
+    """The configuration of a traffic hook: its target, node types and timeouts.
 
-    `timeout_s` limits one call, `in_flight_timeout_s` the wait for the requests that the node still works on.
-    A command uses `argv`; HTTP uses `url`, `method` and `headers`; HAProxy uses `socket` (an absolute path, or
-    HOST:PORT) and `backends`. The URL and the headers may contain secrets, so `repr` and `document` omit them.
+    `timeout_s` applies to one hook call, and `in_flight_timeout_s` to the wait for the node's in-flight requests. A
+    command uses `argv`; HTTP uses `url`, `method` and `headers`; HAProxy uses `socket` (an absolute path, or HOST:PORT)
+    and `backends`. The URL and headers may contain secrets, so `repr` and `document` omit them.
     """
 
     kind: HookKind
@@ -63,12 +63,12 @@ class TrafficHook:
     backends: tuple[str, ...] = ()
 
     def leads_to(self, node: Node) -> bool:
-        """Return whether the load balancer sends clients to nodes of this type."""
+        """Return whether the load balancer routes traffic to nodes of this node's type."""
         return node.instance_type in self.types
 
     @property
     def target(self) -> str:
-        """Return what the hook calls, without secrets."""
+        """The hook's command, URL or socket for display, without secrets."""
         if self.kind is HookKind.COMMAND:
             return " ".join(self.argv)
         if self.kind is HookKind.HAPROXY:
@@ -77,7 +77,7 @@ class TrafficHook:
         return f"{self.method} {parts.scheme}://{parts.netloc.rpartition('@')[2].lower()}/..."
 
     def document(self) -> dict[str, object]:
-        """Return the hook as JSON-ready data without secrets: only host and port of a URL, only names of headers."""
+        """Serialize the hook without secrets, keeping only the URL's host and port and the header names."""
         own: dict[HookKind, dict[str, object]] = {
             HookKind.COMMAND: {"command": list(self.argv)},
             HookKind.HTTP: {"url": self.target, "headers": [name for name, _ in self.headers]},
@@ -94,10 +94,9 @@ class TrafficHook:
 
 
 def values_of(node: Node, action: TrafficAction) -> dict[str, str]:
-    """Return the value of each placeholder."""
     return {"node": node.name, "address": node.address, "port": str(node.http_port), "action": str(action)}
 
 
 def filled(template: str, values: dict[str, str], encode: Callable[[str], str] = str) -> str:
-    """Return the template with its placeholders replaced. A placeholder inside a value stays as it is."""
+    """Replace the placeholders in a template. Placeholders inside the substituted values are not expanded."""
     return _PLACEHOLDER.sub(lambda found: encode(values[found[1]]), template)

@@ -1,4 +1,4 @@
-"""The programs that Shardlift runs on a host, besides a shell and coreutils, and the work that needs each of them."""
+"""The programs required on a host in addition to a shell and coreutils, and the operations that need them."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from shardlift.text.remedy import advise
 
 
 class Purpose(Flag):
-    """A kind of work on a host. Every task includes BASIC. MOVE_OUT and MOVE_IN are the two hosts of a move."""
+    """A kind of host operation. Every task includes BASIC. MOVE_OUT and MOVE_IN apply to the two hosts of a move."""
 
     BASIC = auto()
     BACKUP = auto()
@@ -25,7 +25,7 @@ class Purpose(Flag):
 
 @dataclass(frozen=True, slots=True)
 class Program:
-    """A program and its packages. `kind`: the only installation type that uses it, if any."""
+    """A required program and the packages that provide it. `kind` optionally limits it to one installation type."""
 
     purposes: Purpose
     apt_package: str
@@ -77,23 +77,23 @@ PACKAGE_MANAGERS = ("apt-get", "dnf", "yum")
 
 @dataclass(frozen=True, slots=True)
 class MissingPrograms:
-    """The PROGRAMS that a host lacks. `package_manager`: empty if it has none of PACKAGE_MANAGERS."""
+    """The required programs missing from a host. `package_manager` is empty if it has none of PACKAGE_MANAGERS."""
 
     names: tuple[str, ...] = ()
     package_manager: str = ""
 
     @classmethod
     def from_absent(cls, absent: Collection[str], kind: str) -> MissingPrograms:
-        """Keep the programs that matter to this installation type."""
+        """Create an instance from the absent programs that are relevant to the installation type."""
         names = tuple(name for name, program in PROGRAMS.items() if name in absent and program.kind in {"", kind})
         return cls(names, next((name for name in PACKAGE_MANAGERS if name not in absent), ""))
 
     def select(self, purposes: Purpose) -> tuple[str, ...]:
-        """Return those that this work needs."""
+        """Return the missing programs that the given operations require."""
         return tuple(name for name in self.names if PROGRAMS[name].purposes & (purposes | Purpose.BASIC))
 
     def advise_installation(self, names: Collection[str]) -> str:
-        """Return the remedy that installs these programs."""
+        """Return instructions for installing the given programs."""
         if not self.package_manager:
             return f"install {', '.join(names)} with the host's package manager"
         is_apt = self.package_manager == "apt-get"

@@ -1,4 +1,4 @@
-"""What the host agent reports of a host: how the engine is installed there, and what an upgrade would meet."""
+"""The host agent's report on the engine installation, and on host conditions that affect an upgrade."""
 
 from __future__ import annotations
 
@@ -13,10 +13,11 @@ from shardlift.model.observation import PluginSeen
 
 @dataclass(frozen=True, slots=True)
 class Installed:
-    """What the package manager says of a unit's engine. `kind`: deb, rpm, archive or compose.
+    """The engine installation of a systemd unit, as reported by the package manager.
 
-    `state` is dpkg's word. Everything but `installed` needs a repair, which `install` does.
-    `engine_version`: from the engine's own files; empty if the host agent is too old to report it.
+    `kind`: deb, rpm, archive or compose.
+    `state`: the dpkg status. Anything other than `installed` needs a repair, which `install` performs.
+    `engine_version`: read from the engine's own files, or empty if the host agent is too old to report it.
     """
 
     kind: str
@@ -32,7 +33,7 @@ class Installed:
 
 
 def parse_version(text: str) -> Version | None:
-    """Return the version that a host has reported, or None if it has reported none."""
+    """Parse a version reported by a host, or return None if it is missing or invalid."""
     try:
         return Version.parse(text)
     except ValueError:
@@ -41,18 +42,21 @@ def parse_version(text: str) -> Version | None:
 
 @dataclass(frozen=True, slots=True)
 class Rehearsal:
-    """A start of a copy of the node with the target, beside the running node and in a sandbox without network.
+    """The result of test-starting a copy of a running node on the target version, in a sandbox without network.
 
-    `starts`: None if nobody knows. `cause`: why it does not start, in the engine's own words, or why nobody knows.
-    `restarts`: whether the copy starts with the present version; None if unknown or not asked. `changes`: what
-    Shardlift changes in configuration files for the target. `diffs`: the same as unified diffs, without passwords.
-    `earlier`: no copy had to start, because one did within a day, and nothing has changed since. `served`: each
-    address at which the copy spoke TLS, with its certificate as base64 of DER.
-
-    `metadata`: the copy had the node's metadata. `unchecked`: why nobody knows whether the target accepts that.
-    `refuses_metadata`: the target starts only without it. `start_s`: how long the copy needed, None if it did not
-    start. `start_limit_s`: how long the target's unit waits for a start, None without a limit. `tls_failed`: the copy
-    does not count as started because of a certificate.
+    `starts`: whether the copy started, or None if unknown.
+    `cause`: the engine's error message, or why the result is unknown.
+    `restarts`: whether the copy starts on the current version, or None if unknown or not tested.
+    `changes`: the configuration file changes that Shardlift makes for the target.
+    `diffs`: the same changes as unified diffs, without passwords.
+    `earlier`: a successful start from the past day was reused, because nothing has changed since.
+    `served`: each address where the copy served TLS, with its certificate as base64-encoded DER.
+    `metadata`: the copy included the node's metadata.
+    `unchecked`: why it is unknown whether the target accepts the metadata.
+    `refuses_metadata`: the target starts only without the metadata.
+    `start_s`: the startup time, or None if the copy did not start.
+    `start_limit_s`: the start timeout of the target's unit, or None if unlimited.
+    `tls_failed`: the start counts as failed because of a certificate.
     """
 
     starts: bool | None
@@ -72,11 +76,13 @@ class Rehearsal:
 
 @dataclass(frozen=True, slots=True)
 class PasswordSource:
-    """Where a unit finds the password of the keystore.
+    """The source of a systemd unit's keystore password.
 
-    `named_by`: unit, manager (only `systemctl set-environment`), or empty for nobody. `file`: empty if a variable has
-    the password itself. `missing`: the engine's user cannot read the file. `volatile`: it is on tmpfs. `certain`: the
-    unit starts as the vendors' do, so no command of an operator can bring the password.
+    `named_by`: unit, manager (only `systemctl set-environment`), or empty if it is not configured.
+    `file`: the password file, or empty if a variable holds the password itself.
+    `missing`: the engine's user cannot read the file.
+    `volatile`: the file is on tmpfs.
+    `certain`: the unit starts like the vendor's, so no custom command can supply the password.
     """
 
     named_by: str = ""
@@ -88,26 +94,34 @@ class PasswordSource:
 
 @dataclass(frozen=True, slots=True)
 class HostReport:
-    """What an upgrade of this unit would meet on its host. Sizes are in bytes, times in seconds since 1970.
+    """The host conditions that affect a node's upgrade. Sizes are in bytes, and times are Unix timestamps.
 
-    `start_timeout_s`: None without a limit. `certificates`: file and end, None if unreadable.
-    `free`: by mount point.
-    `interferes`: units and cron files that could change the host meanwhile. `keystore`: none, plain, password, unknown.
-    `pinned`: apt's pin. `source_problem`: empty if each package source answers. `offered`: the versions of those that
-    answer, oldest first. `ahead_s`: how far the clock of the host is ahead of Shardlift's.
-    `sendable`: versions with the file that Shardlift can send for them: deb, rpm, tar or the name of a plugin.
-    `rehearsal`: None if nobody asked for one. `untried`: files that have changed since the engine's last start.
-    `linked`: settings files that are symbolic links. `package_lock`: the process that has locked the package database.
-    `cannot_empty`: cause and remedy if the agent would refuse to empty the node. `cannot_restore`: the same if the
-    running version is no longer installed, and a revert, rejection or rollback could not restore it.
+    `start_timeout_s`: None if unlimited.
+    `certificates`: each file with its expiry time, or with None if it is unreadable.
+    `free`: free space by mount point.
+    `interferes`: units and cron files that could modify the host during the upgrade.
+    `keystore`: none, plain, password or unknown.
+    `pinned`: the apt pin.
+    `source_problem`: empty if all package sources are reachable.
+    `offered`: the versions available from reachable sources, oldest first.
+    `ahead_s`: how far the host's clock is ahead of Shardlift's.
+    `sendable`: versions, each with a file that Shardlift can upload: deb, rpm, tar or a plugin name.
+    `rehearsal`: None if none was requested.
+    `untried`: files modified since the engine last started.
+    `linked`: settings files that are symbolic links.
+    `package_lock`: the process that holds the package database lock.
+    `cannot_empty`: the cause and remedy if the agent would refuse to empty the node.
+    `cannot_restore`: the cause and remedy if the running version is no longer installed, and a revert, rejection or
+    rollback could not restore it.
 
-    Only a Compose service has `findings`, `diffs` (what an upgrade changes in files), `publishes_port` and
-    `setting_files` (the project file that sets each setting through a variable). Its `rolling_findings` do not apply
-    to a full-cluster restart.
+    Only a Compose service has `findings`, `diffs` (the file changes of an upgrade), `publishes_port` and
+    `setting_files` (the project file that sets each setting through a variable). Its `rolling_findings` do not apply to
+    a full-cluster restart.
 
-    A report for a restart has only what a start meets. `transport_certificates`: the files with which the node proves
-    itself to others. `scripted`: an operator's script runs before the start, and may repair anything. `unasked`: why
-    the host has not answered; then all other values are empty.
+    A report for a restart includes only what affects startup.
+    `transport_certificates`: the files that authenticate the node to other nodes.
+    `scripted`: an operator's script runs before startup, and may fix any problem.
+    `unasked`: why the host did not respond. If set, all other fields are empty.
     """
 
     installed: Installed = Installed("", "", "", "")

@@ -1,4 +1,4 @@
-"""Engine images: which release of which engine, and where its archive comes from."""
+"""Engine images: releases of an engine and the locations of their archives."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from shardlift.model.values import Choice
 
 
 class EngineKind(Choice):
-    """The two engines Shardlift upgrades; the values are the CSS `datastoreType` words."""
+    """The supported engines. The values match `datastoreType` in the CSS API."""
 
     ELASTICSEARCH = "elasticsearch"
     OPENSEARCH = "opensearch"
@@ -20,7 +20,7 @@ _VERSION = re.compile(r"(\d{1,4})\.(\d{1,4})\.(\d{1,4})")
 
 @dataclass(frozen=True, slots=True, order=True)
 class Version:
-    """A release number `major.minor.patch`; compares numerically. Qualifiers such as `-SNAPSHOT` are dropped."""
+    """A `major.minor.patch` version that compares numerically. Qualifiers such as `-SNAPSHOT` are dropped."""
 
     major: int
     minor: int
@@ -28,7 +28,7 @@ class Version:
 
     @classmethod
     def parse(cls, text: str) -> Version:
-        """Reads `2.19.4` (or `2.19.4-rc1`). Raises ValueError on anything else."""
+        """Parse a version such as `2.19.4` or `2.19.4-rc1`. Raises ValueError if it is invalid."""
         match = _VERSION.match(text)
         if match is None:
             raise ValueError(f"invalid version {text!r}, expected major.minor.patch")
@@ -40,12 +40,13 @@ class Version:
 
 @dataclass(frozen=True, slots=True)
 class Image:
-    """One engine release that nodes can run.
+    """An engine release that nodes can run.
 
-    Exactly one of `coordinates` (`group:artifact:version:packaging`), `path` and `url` says where the archive is.
-    `sha256` is its digest in lower-case hex; an archive with another digest is never unpacked.
-    `java_min` and `java_max` are the Java feature releases (inclusive) that the engine runs on, `java_module` one that
-    it needs besides those that every Java has; runtimes cut to size lack it.
+    Exactly one of `coordinates` (`group:artifact:version:packaging`), `path` and `url` locates the archive. `sha256` is
+    its digest in lowercase hex, and an archive that does not match is never unpacked.
+
+    `java_min` and `java_max` are the inclusive range of supported Java feature releases. `java_module` is an additional
+    required module that minimal runtimes lack.
     """
 
     id: str
@@ -65,16 +66,16 @@ class Image:
 
     @property
     def java(self) -> str:
-        """The Java releases that it runs on, as text."""
+        """The Java requirement, formatted for display."""
         return java_words(self.java_min, self.java_max, self.java_module)
 
     @property
     def reference(self) -> str:
-        """The short name people type: `opensearch:2.19.4`."""
+        """The short image name, such as `opensearch:2.19.4`."""
         return f"{self.engine}:{self.version}"
 
 
 def java_words(java_min: int, java_max: int, java_module: str | None) -> str:
-    """Return the Java releases of an engine as text: `11 to 21`, `17 to 21 with the module jdk.jlink`."""
+    """Format a Java requirement, such as `11 to 21` or `17 to 21 with the module jdk.jlink`."""
     module = f" with the module {java_module}" if java_module else ""
     return f"{java_min} to {java_max}{module}"

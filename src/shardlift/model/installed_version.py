@@ -1,4 +1,4 @@
-"""The remedy for a node whose installed version is not the one that it runs."""
+"""The remedy for a node whose installed version differs from its running version."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from shardlift.text.remedy import advise
 def advise_reinstall_or_upgrade(
     cluster: str, engine: EngineKind, running: Version, installed: Version, *, downtime: bool = False
 ) -> str:
-    """Return how to make both versions equal. Only a newer installed version can be reached by an upgrade."""
+    """Return instructions to fix a version mismatch. An upgrade is offered only if the installed version is newer."""
     reinstall = f"reinstall {engine} {running} on the host"
     if installed < running:
         return reinstall

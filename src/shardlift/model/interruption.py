@@ -1,4 +1,4 @@
-"""What has held a task up. Its report keeps this after a retry or a resume."""
+"""Failures and waits that delayed a task. They stay in its report after it is retried or resumed."""
 
 from __future__ import annotations
 
@@ -9,15 +9,15 @@ from shardlift.model.wait import WaitKind
 
 FAILURE = "failure"
 KEPT_WAITS = frozenset({WaitKind.PAUSE, WaitKind.WINDOW, WaitKind.GATES})
-"""The waits between two nodes. All others are part of a sub-step, or come before the first one."""
+"""The kinds of waits that occur between nodes. All others occur within a sub-step or before the first one."""
 
 
 @dataclass(frozen=True, slots=True)
 class Interruption:
-    """A failed attempt (`kind` FAILURE), or one of `KEPT_WAITS`. `until`: when the work went on; None before that.
+    """A failed attempt (kind FAILURE) or a wait between nodes (one of `KEPT_WAITS`).
 
-    Of a failure: `reason` is its cause, `order` its sub-step, and `begun_at` when the work on its `node` had begun.
-    Of a wait: `reason` continues "It waits for ...".
+    `until` is when work resumed, or None if it has not yet. For a failure, `reason` is the cause, `order` is the
+    sub-step, and `begun_at` is when work on the node started. For a wait, `reason` completes "Waiting for ...".
     """
 
     kind: str

@@ -1,4 +1,4 @@
-"""Jobs: stored work that surrounds tasks, such as the hops of an upgrade path."""
+"""Jobs: persistent background operations other than tasks, such as upgrade paths."""
 
 from __future__ import annotations
 
@@ -17,9 +17,11 @@ from shardlift.model.wait import Wait, WaitKind
 
 
 class JobKind(StrEnum):
-    """UPGRADE: an upgrade path, also one of a group. REINDEX: indices that a person has agreed to rebuild.
+    """The type of a background job.
 
-    COMPARE: the answers of two versions, in a sandbox.
+    UPGRADE: an upgrade path, alone or as part of a group.
+    REINDEX: an index rebuild that an operator has approved.
+    COMPARE: a comparison of two versions in a sandbox.
     """
 
     UPGRADE = "UPGRADE"
@@ -28,7 +30,7 @@ class JobKind(StrEnum):
 
 
 class JobStatus(StrEnum):
-    """A job is RUNNING also while it waits. An UPGRADE job never fails: it waits for a person instead."""
+    """The status of a job. RUNNING includes waiting, and an UPGRADE job waits for an operator instead of failing."""
 
     RUNNING = "RUNNING"
     SUCCESS = "SUCCESS"
@@ -38,7 +40,7 @@ class JobStatus(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class LastHop:
-    """How the newest task of a job stands."""
+    """The status of a job's most recent task."""
 
     status: TaskStatus
     aborting: bool
@@ -47,15 +49,21 @@ class LastHop:
 
 @dataclass(frozen=True, slots=True)
 class Job:
-    """Work that the runner continues after a crash. It stores no position: each stage finds out whether it is done.
+    """A background operation that the runner resumes after a crash.
 
-    `request`: whole; each hop takes it with its own one of `images`. `task_ids`: of the hops that have begun.
-    `rebuilds`: the indices that it has begun to rebuild, or is about to.
-    `after`: the job of its group that must succeed first.
-    `group_id`: the same for all jobs that were stored together; None for one that began with its first task.
-    `aborting`: it was aborted or has an `error`, and only runs until all indices accept writes again, or its sandbox
-    is gone. `waits.until`: when the runner tries again. `progress`: `stage`, and the counts of an `Operation`.
-    `act`: who asked, for the audit record of a failure. `worker`: the process that need not wait for `waits.until`.
+    No position is stored, because each stage detects whether it is already complete.
+
+    `request`: the full request. Each hop uses it with the corresponding entry of `images`.
+    `task_ids`: the tasks of the hops that have started.
+    `rebuilds`: the index rebuilds that have started or are about to.
+    `after`: the job in the same group that must succeed first.
+    `group_id`: shared by jobs that were stored together. None for a job created with its first task.
+    `aborting`: the job was aborted or has an `error`, and runs only until all indices accept writes again or its
+    sandbox is removed.
+    `waits.until`: when the runner retries.
+    `progress`: the `stage`, and the counters of an `Operation`.
+    `act`: the requester, for the audit record of a failure.
+    `worker`: the process that does not have to wait for `waits.until`.
     """
 
     id: str
@@ -82,11 +90,11 @@ class Job:
 
     @property
     def task_id(self) -> str | None:
-        """The newest task, None before the first one."""
+        """The ID of the most recent task, or None if none has started."""
         return self.task_ids[-1] if self.task_ids else None
 
     def as_path(self) -> UpgradePath:
-        """Return an UPGRADE job as clients see it."""
+        """Convert an UPGRADE job to the upgrade path that is shown to clients."""
         status = UpgradePathStatus.ABORTED if self.aborting else UpgradePathStatus(self.status)
         waits = self._shown_wait() if status is UpgradePathStatus.RUNNING else None
         tasks = dict(enumerate(self.task_ids))

@@ -1,4 +1,4 @@
-"""What the hosts keep after an upgrade with a downtime, so that all nodes can return to their old version."""
+"""The rollback data that hosts keep after an upgrade with a full-cluster restart."""
 
 from __future__ import annotations
 
@@ -10,11 +10,12 @@ from shardlift.model.image import Version
 
 @dataclass(frozen=True, slots=True)
 class Kept:
-    """The files that the upgrade `task_id` has kept on each host, until `task finalize` or a rollback frees them.
+    """The rollback data saved on each host by the upgrade `task_id`, until `task finalize` or a rollback frees it.
 
-    `image_id`, `release`: what the nodes ran before, the latter as `engine:version`. `since`: when the first node
-    stopped. A rollback loses all writes after that. `size_bytes`: the kept data of all nodes. It takes no space at
-    first, and up to so much as the engine merges its segments.
+    `image_id`, `release`: the previous image, the latter as `engine:version`.
+    `since`: when the first node stopped. A rollback loses all later writes.
+    `size_bytes`: the total for all nodes. The data uses no extra space at first, and grows to at most this size as the
+    engine merges segments.
     """
 
     task_id: str

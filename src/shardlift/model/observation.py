@@ -1,6 +1,7 @@
-"""An observation: what Shardlift has read from a running cluster at one moment.
+"""The observed state of a running cluster at a point in time.
 
-Rules and planner see nothing else. None always means "unknown", and never counts as healthy.
+This is the only view of the cluster that the rules and the planner have. None always means unknown, and never counts as
+healthy.
 """
 
 from __future__ import annotations
@@ -39,11 +40,11 @@ class CopyState(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class HealthSeen:
-    """The answer of `GET _cluster/health`.
+    """The response to `GET _cluster/health`.
 
-    `timed_out`: the condition of the request was not met in time. `pending_tasks`: cluster state updates in the queue
-    of the master. `in_flight_fetch`: unanswered requests of the master for the shard copies on the disks of data nodes;
-    it allocates only after them.
+    `timed_out`: the requested condition was not met in time.
+    `pending_tasks`: cluster state updates queued on the master.
+    `in_flight_fetch`: the master's outstanding requests for the shard copies on data nodes. Allocation waits for them.
     """
 
     status: Health
@@ -58,12 +59,12 @@ class HealthSeen:
 
     @property
     def stable(self) -> bool:
-        """Return whether no copy is relocating or initializing."""
+        """Whether no shard copy is relocating or initializing."""
         return self.relocating == 0 and self.initializing == 0
 
     @property
     def state_recovered(self) -> bool:
-        """Return whether the cluster state is recovered. Only an unrecovered cluster is red without any shards."""
+        """Whether the cluster state is recovered. Only an unrecovered cluster is red without having any shards."""
         return self.status is not Health.RED or bool(self.active_shards or self.initializing or self.unassigned)
 
 
@@ -75,14 +76,17 @@ class PluginSeen:
 
 @dataclass(frozen=True, slots=True)
 class NodeSeen:
-    """One member of the cluster. `id` lives in the data path, `ephemeral_id` is new at each start of the process.
+    """A cluster member, as reported by the engine. Disk and load statistics are None unless they were fetched.
 
-    `roles` are the engine's words (`data`, `ingest`, `master` or `cluster_manager`, ...). Disk sizes in bytes, load
-    figures as the engine gives them, all None when unread. `*_total` and `*_time_ms` only grow while the process lives:
-    queries and indexing operations done on its copies and the time they took, and requests refused by its search and
-    write queues. `installed_as`: `deb`, `rpm`, `docker`, `tar` and so on, empty if unknown. `unfinished`: whether its
-    release is a candidate, such as 9.0.0-rc1. `home`: the folder of its engine. `flavor`: `oss` for an Elasticsearch
-    without X-Pack. `reported_name`: the node's own name, if it differs from the one that Shardlift has stored.
+    `id`: stored in the data directory, whereas `ephemeral_id` changes on every process start.
+    `roles`: the engine's role names, such as `data`, `ingest`, `master` or `cluster_manager`.
+    `*_total`, `*_time_ms`: cumulative since the process started. They cover the queries and indexing operations on its
+    shard copies, the time spent on them, and the requests rejected by its search and write queues.
+    `installed_as`: the build type, such as `deb`, `rpm`, `docker` or `tar`, or empty if unknown.
+    `unfinished`: whether it runs a prerelease, such as 9.0.0-rc1.
+    `home`: the engine's installation directory.
+    `flavor`: `oss` for Elasticsearch without X-Pack.
+    `reported_name`: the name that the node reports, if it differs from the stored name.
     """
 
     name: str
@@ -116,7 +120,7 @@ class NodeSeen:
 
     @property
     def named_by_container(self) -> bool:
-        """Whether its name is a container ID, and so changes whenever the container is recreated."""
+        """Whether the node name is a container ID, which changes whenever the container is recreated."""
         return _CONTAINER_ID.fullmatch(self.reported_name or self.name) is not None
 
     @property
@@ -125,17 +129,20 @@ class NodeSeen:
 
     @property
     def may_be_container(self) -> bool:
-        """Whether it is worth asking. OpenSearch's images look like an archive in /usr/share/opensearch."""
+        """Whether the node might run in a container.
+
+        OpenSearch images look like an archive in /usr/share/opensearch.
+        """
         return self.named_by_container or (not self.from_package and self.home == f"/usr/share/{self.engine}")
 
     @property
     def release(self) -> tuple[bool, Version]:
-        """Orders nodes by age of their release. OpenSearch follows Elasticsearch, though its numbers begin anew."""
+        """A key that sorts nodes by release. OpenSearch sorts after Elasticsearch despite its lower version numbers."""
         return self.engine is EngineKind.OPENSEARCH, self.version
 
     @property
     def exempts_expanded(self) -> bool:
-        """Whether its release ignores awareness for an index that expands to all nodes."""
+        """Whether the node's release ignores allocation awareness for indices that auto-expand to all nodes."""
         return self.version >= _FIRST_EXEMPTING[self.engine]
 
     @property
@@ -144,7 +151,10 @@ class NodeSeen:
 
     @property
     def only_caches(self) -> bool:
-        """Whether its disk has only a cache of snapshots. The cache fills the disk, and the engine ignores that."""
+        """Whether the node stores only a snapshot cache.
+
+        The cache fills the disk, and the engine ignores that usage.
+        """
         return {role for role in self.roles if role == "data" or role.startswith("data_")} == {"data_frozen"}
 
     @property
@@ -163,10 +173,13 @@ _SERVING = (CopyState.STARTED, CopyState.RELOCATING)
 
 @dataclass(frozen=True, slots=True)
 class ShardCopy:
-    """One copy of one shard. `node` is None while unassigned; `size_bytes` is None where the engine did not say.
+    """A primary or replica copy of a shard.
 
-    `relocating_to` names the target node while state is RELOCATING. `unassigned_reason` is the engine's word
-    (`NODE_LEFT`, `INDEX_CREATED`, ...). `search_only`: a copy for searches alone, which OpenSearch never promotes.
+    `node`: None if the copy is unassigned.
+    `size_bytes`: None if the engine did not report it.
+    `relocating_to`: the target node while the state is RELOCATING.
+    `unassigned_reason`: the engine's reason code, such as `NODE_LEFT` or `INDEX_CREATED`.
+    `search_only`: a search replica, which OpenSearch never promotes.
     """
 
     index: str
@@ -181,20 +194,25 @@ class ShardCopy:
 
     @property
     def group(self) -> tuple[str, int]:
-        """The index and the shard number, which all copies of one shard share."""
+        """The index name and shard number, which identify the replication group."""
         return self.index, self.shard
 
     @property
     def serving(self) -> bool:
-        """Whether it could be the only copy: a relocating source serves until its target has taken over."""
+        """Whether this copy could serve the shard on its own.
+
+        A relocation source serves until its target takes over.
+        """
         return self.state in _SERVING and not self.search_only
 
 
 @dataclass(frozen=True, slots=True)
 class IndexSeen:
-    """One index. `created_on` is the engine version that created it; `settings` are flat `index.*` keys as strings.
+    """An index, as reported by the engine.
 
-    `system`: the engine or a plugin keeps its own data there.
+    `created_on`: the engine version that created it.
+    `settings`: flat `index.*` keys with string values.
+    `system`: the index holds internal data of the engine or a plugin.
     """
 
     name: str
@@ -218,28 +236,30 @@ class IndexSeen:
 
     @property
     def expands_to_all(self) -> bool:
-        """Whether every data node is meant to hold a copy; such a copy need not move, it is complete elsewhere."""
+        """Whether replicas auto-expand to every data node. Such copies exist elsewhere and do not need to move."""
         return self.settings.get("index.auto_expand_replicas", "false").endswith("-all")
 
     @property
     def searchable_snapshot(self) -> bool:
-        """Whether its copies are read from a snapshot repository (Elasticsearch `snapshot`, OpenSearch
-        `remote_snapshot`) and not written by anybody."""
+        """Whether the index is read-only and served from a snapshot repository.
+
+        The store type is `snapshot` in Elasticsearch and `remote_snapshot` in OpenSearch.
+        """
         return self.settings.get("index.store.type", "") in {"snapshot", "remote_snapshot"}
 
     @property
     def frozen(self) -> bool:
-        """Whether `_freeze` of Elasticsearch 7 has frozen it. That is not the same as the frozen tier."""
+        """Whether the index was frozen with the Elasticsearch 7 `_freeze` API, as opposed to the frozen tier."""
         return self._is_on("index.frozen")
 
     @property
     def follower(self) -> bool:
-        """Whether it follows an index of another cluster."""
+        """Whether the index is a cross-cluster replication follower."""
         return self._is_on("index.xpack.ccr.following_index")
 
     @property
     def read_only(self) -> bool:
-        """Whether Elasticsearch has made sure that nobody writes to it. A write block of 7.x does not say so."""
+        """Whether Elasticsearch has verified that the index is read-only. A 7.x write block is not sufficient."""
         if self.closed and self._is_on("index.verified_before_close"):
             return True
         blocked = self._is_on("index.blocks.write") or self._is_on("index.blocks.read_only")
@@ -251,10 +271,10 @@ class IndexSeen:
 
 @dataclass(frozen=True, slots=True)
 class ClusterSettings:
-    """`GET _cluster/settings?flat_settings=true`: each layer as flat keys to strings (lists joined by commas).
+    """The cluster settings from `GET _cluster/settings?flat_settings=true`. Lists are joined with commas.
 
-    `defaults` holds what the configuration file of the node asked and the engine itself say, for the keys that matter
-    here, and the awareness settings in the master's file. It is empty when it was not asked for.
+    `defaults` holds the relevant built-in defaults and settings from the responding node's configuration file, plus the
+    awareness settings from the master's file. It is empty unless requested.
     """
 
     persistent: Mapping[str, str] = field(default_factory=dict)
@@ -262,22 +282,22 @@ class ClusterSettings:
     defaults: Mapping[str, str] = field(default_factory=dict)
 
     def layer(self, name: str) -> Mapping[str, str]:
-        """`persistent` or `transient`."""
+        """Return the `persistent` or `transient` settings."""
         return {"persistent": self.persistent, "transient": self.transient}[name]
 
     def effective(self, key: str) -> str | None:
-        """The value in force: transient, persistent, then the defaults."""
+        """Return a setting's effective value. Transient overrides persistent, which overrides the default."""
         return self.transient.get(key, self.persistent.get(key, self.defaults.get(key)))
 
     @property
     def archived(self) -> tuple[str, ...]:
-        """Keys that the running version does not know; the engine refuses every settings update while there are any."""
+        """The archived settings, which the running version does not recognize. They block all settings updates."""
         return tuple(sorted(key for key in {*self.persistent, *self.transient} if key.startswith("archived.")))
 
 
 @dataclass(frozen=True, slots=True)
 class VotingSeen:
-    """The committed voting configuration and the exclusions, as node ids and names. 6.8 has none."""
+    """The committed voting configuration (node IDs) and its exclusions (node names). Elasticsearch 6.8 has none."""
 
     config_ids: frozenset[str]
     excluded_names: frozenset[str]
@@ -285,7 +305,7 @@ class VotingSeen:
 
 @dataclass(frozen=True, slots=True)
 class BackupSeen:
-    """The newest successful snapshot that holds an index. `partial`: a newer one that lacks shards, if there is one."""
+    """The latest successful snapshot of an index. `partial` names a newer snapshot with missing shards, if any."""
 
     snapshot: str
     ended_at: datetime | None
@@ -295,16 +315,20 @@ class BackupSeen:
 
 @dataclass(frozen=True)
 class Observation:
-    """Everything read once. `shards` and `indices` cover all indices, hidden, system and closed ones too.
+    """The state of a cluster at a point in time, including hidden, system and closed indices.
 
-    `running_snapshots` counts snapshots under way; `snapshotted` names the indices that are in at least one
-    successful snapshot; `backups` has the newest snapshot of each index, as far as known; `running_work` names
-    actions under way that a restart would break (reindex, update by query, force merge, shrink, ...); `dangling` names
-    indices found on a disk but not in the cluster; `leaving` names members that somebody has announced to shut down
-    (Elasticsearch's `_nodes/shutdown`); `jobs` names the features (`ml`, `transform`) with running jobs that no upgrade
-    mode has paused. What could not be read is None, except `backups`, which then lacks the index. `readiness` is None
-    if nobody asked for it. `uncounted` says for an index without a backup why a snapshot with its name is none.
-    `lacking` names the privileges for restores and rollbacks that the login lacks; None if nobody asked.
+    A field that could not be read is None, except `backups`, which omits the affected indices.
+
+    `running_snapshots`: the number of snapshots in progress.
+    `snapshotted`: the indices in at least one successful snapshot.
+    `backups`: the latest known snapshot of each index.
+    `running_work`: running operations that a restart would break (reindex, update by query, force merge, shrink, ...).
+    `dangling`: indices found on a disk but not in the cluster state.
+    `leaving`: nodes registered for shutdown (Elasticsearch's `_nodes/shutdown`).
+    `jobs`: the features (`ml`, `transform`) with running jobs that upgrade mode has not paused.
+    `readiness`: None unless requested.
+    `uncounted`: for an index without a backup, why a snapshot that lists it does not count.
+    `lacking`: the restore and rollback privileges that the account lacks, or None unless requested.
     """
 
     at: datetime
@@ -327,16 +351,16 @@ class Observation:
     repositories: tuple[RepositorySeen, ...] = ()
     lacking: tuple[str, ...] | None = None
 
-    # Maps built when first asked for, once for all rules: a big cluster has a hundred thousand copies.
+    # These lookup tables are built lazily and shared by all rules, because a large cluster has 100,000 shard copies.
 
     @cached_property
     def members(self) -> Mapping[str, NodeSeen]:
-        """By name."""
+        """The cluster's nodes, by name."""
         return {node.name: node for node in self.nodes}
 
     @cached_property
     def by_node(self) -> Mapping[str, tuple[ShardCopy, ...]]:
-        """The copies on each node that has any, by its name. A relocating copy is on its source."""
+        """The shard copies by node name, omitting empty nodes. A relocating copy is listed under its source."""
         found: dict[str, list[ShardCopy]] = {}
         for copy in self.shards:
             if copy.node is not None:
@@ -345,7 +369,7 @@ class Observation:
 
     @cached_property
     def groups(self) -> Mapping[tuple[str, int], tuple[ShardCopy, ...]]:
-        """All copies of each shard, unassigned ones too, by index and shard number."""
+        """All copies of each shard, including unassigned ones, by index and shard number."""
         found: dict[tuple[str, int], list[ShardCopy]] = {}
         for copy in self.shards:
             found.setdefault(copy.group, []).append(copy)
@@ -360,7 +384,7 @@ class Observation:
 
 @dataclass(frozen=True, slots=True)
 class Decision:
-    """The answer of one allocation decider about one shard copy: `verdict` is NO, THROTTLE or YES."""
+    """An allocation decider's decision for a shard copy. `verdict` is NO, THROTTLE or YES."""
 
     decider: str
     verdict: str
@@ -370,10 +394,10 @@ class Decision:
 
 @dataclass(frozen=True, slots=True)
 class Explanation:
-    """Why a copy is where it is (`_cluster/allocation/explain`).
+    """The allocation explanation for a shard copy (`_cluster/allocation/explain`).
 
     `can_move` is `yes`, `no`, `throttled` or `awaiting_info` for an assigned copy, and the engine's `can_allocate`
-    word for an unassigned one.
+    value for an unassigned one.
     """
 
     index: str
@@ -385,7 +409,7 @@ class Explanation:
 
 @dataclass(frozen=True, slots=True)
 class Move:
-    """A request to relocate one started shard copy from one node to another. Both are node names."""
+    """A request to relocate a started shard copy. `source` and `target` are node names."""
 
     index: str
     shard: int
@@ -399,7 +423,7 @@ class Move:
 
 @dataclass(frozen=True, slots=True)
 class MoveVerdict:
-    """What the engine would say to a move (`_cluster/reroute?dry_run`). `decisions` holds those that are not YES."""
+    """The engine's decision on a shard move (`_cluster/reroute?dry_run`). `decisions` omits YES decisions."""
 
     move: Move
     allowed: bool
@@ -408,10 +432,11 @@ class MoveVerdict:
 
 @dataclass(frozen=True, slots=True)
 class RetainedCopy:
-    """The retention lease of one shard copy. It decides whether the copy recovers by operations or by files.
+    """A shard copy's peer recovery retention lease, which determines whether recovery uses operations or files.
 
-    `behind`: operations that its peer recovery retention lease still retains although the copy has them. Leases are
-    renewed every 30 s, this one last `age_s` ago. `docs`: documents of the shard.
+    `behind`: the operations that the lease still retains although the copy already has them.
+    `age_s`: the time since the last renewal. Leases are renewed every 30 s.
+    `docs`: the shard's document count.
     """
 
     index: str
@@ -423,20 +448,20 @@ class RetainedCopy:
 
     @property
     def rebuilt(self) -> bool:
-        """Whether the engine would send all files of the copy again, if its node stopped now.
+        """Whether the shard copy would need a file-based recovery if its node stopped now.
 
-        The engine ends the lease of a missing copy once it retains more operations than a tenth of the shard's
-        documents (`index.recovery.file_based_threshold`; ReplicationTracker, since Elasticsearch 7.6 and in
-        OpenSearch). We use half of that limit, because clients continue to write until the node has stopped.
+        The engine drops the lease of a missing copy once it retains more operations than 10% of the shard's documents
+        (`index.recovery.file_based_threshold`; ReplicationTracker, since Elasticsearch 7.6 and in OpenSearch). This
+        uses half of that limit, because clients keep writing until the node has stopped.
         """
         return self.behind > self.docs * _LEASE_SHARE
 
 
 @dataclass(frozen=True, slots=True)
 class Recovery:
-    """One finished or running peer recovery, from the engine's own recovery API.
+    """A running or finished peer recovery, from the engine's recovery API.
 
-    `bytes` were sent over the wire, within `took_ms`; 0 if that is unknown.
+    `bytes` were transferred over the network in `took_ms`, which is 0 if unknown.
     """
 
     index: str
@@ -450,5 +475,5 @@ class Recovery:
 
     @property
     def key(self) -> str:
-        """An id of this recovery that is unique within the cluster."""
+        """An identifier for the recovery that is unique within the cluster."""
         return f"{self.index}/{self.shard}/{self.target}/{self.started_at_ms}"

@@ -22,7 +22,7 @@ ALLOCATION_ENABLE = "cluster.routing.allocation.enable"
 EXCLUDE_ID = "cluster.routing.allocation.exclude._id"
 EXCLUDE_NAME = "cluster.routing.allocation.exclude._name"
 RECOVERIES = "cluster.routing.allocation.node_concurrent_recoveries"
-# The attribute in which Shardlift's own nodes have their zone. Plans of older releases knew no other.
+# The zone attribute of nodes created by Shardlift. Plans stored by older releases always use it.
 OWN_ZONE_ATTRIBUTE = "zone"
 
 
@@ -41,10 +41,10 @@ class Leaving:
 
 @dataclass(frozen=True, slots=True)
 class FinalBalancing:
-    """An estimate of the rebalancing that the engine does by itself after the last node.
+    """An estimate of the engine's automatic rebalancing after the last node.
 
-    `size_bytes`: what the busiest node sends or receives. `rounds`: how many groups of relocations follow each other,
-    because the engine relocates only a few copies at a time.
+    `size_bytes`: the amount that the busiest node sends or receives.
+    `rounds`: the number of consecutive rounds of relocations, because only a few copies relocate at a time.
     """
 
     size_bytes: int
@@ -53,15 +53,17 @@ class FinalBalancing:
 
 @dataclass(frozen=True, slots=True)
 class NewHost:
-    """The host to which a node moves.
+    """The destination host of a node move.
 
-    `name`: the name that the operator gave. `source`: the present address of the node. `address`: its new address.
-    `free_bytes`: the free disk space for its data there. The last two are empty and None if Shardlift cannot reach the
-    host.
+    `name`: the host name given by the operator.
+    `source`: the node's current address.
+    `address`: its new address, or empty if the host is unreachable.
+    `free_bytes`: the disk space available for its data, or None if the host is unreachable.
+    `model`: if the old host is dead, the node whose configuration is copied instead.
+    `zone_attribute`: the node attribute that contains the zone.
+    `names`: each name of the old host, with the name or address that replaces it.
 
-    `model`: set if the old host is dead; the node then gets the configuration of the node with this name.
-    `zone_attribute`: the node attribute that contains the zone. `names`: each name of the old host, with the name or
-    address that replaces it. The last two are empty in a plan of an older release.
+    The last two are empty in plans stored by older releases.
     """
 
     name: str
@@ -74,38 +76,40 @@ class NewHost:
 
     @property
     def renamed(self) -> dict[str, str]:
-        """Map the address and each name of the old host to those of the new host."""
+        """A mapping from the old host's address and names to those of the new host."""
         return dict(self.names) | {self.source: self.address}
 
     @property
     def reverted(self) -> dict[str, str]:
-        """Map the new names to the old ones, for a move back.
+        """A mapping from the new host's names to the old ones, for reverting a move.
 
-        If several old names have the same new one, the old address wins, or else the last name.
+        If several old names map to the same new name, the old address takes precedence, followed by the last name.
         """
         return {new: old for old, new in self.renamed.items()}
 
 
 @dataclass(frozen=True, slots=True)
 class NodePlan:
-    """What happens to one node. `node_id` and `name` stay the same during the task.
+    """The plan for one node. `node_id` and `name` do not change during the task.
 
-    `drained`: Shardlift evacuates all shard copies before the node stops. `moves_last_copies`: it evacuates only those
-    of shards that have no other started copy. `fresh_data`: the node rejoins with an empty data folder. `repair`: the
-    node was already out of the cluster when Shardlift made the plan. `canary`: the node takes no shard copies until an
-    operator approves it. `from_version`: empty if unknown. `to_zone`: the new zone, None if the zone stays. `host`: set
-    if the node moves to another host.
+    `drained`: all shard copies are evacuated before the node stops.
+    `moves_last_copies`: only shards without another started copy are evacuated.
+    `fresh_data`: the node rejoins with an empty data directory.
+    `repair`: the node was already out of the cluster at planning time.
+    `canary`: the node receives no shard copies until an operator approves it.
+    `from_version`: empty if unknown.
+    `to_zone`: the new zone, or None if unchanged.
+    `host`: set if the node moves to another host.
+    `leaving`: what the dry run expects to move off the node, or None without a dry run. Used only for the ETA.
+    `lacks_old_version`: the check found that the host could not restore the running version.
 
-    With the strategy `surge`, several nodes share one spare node. `spare` is its name. `fills` names the node that
-    receives the copies of this node: first the spare node, and then the node that was upgraded just before, which is
-    empty. The last of these nodes removes the spare node in one of two ways. `takes_over`: it gets the data folder of
-    the stopped spare node. `empties_spare`: the copies relocate from the spare node back to it.
+    With the `surge` strategy, several nodes share the spare node named `spare`. `fills` is the node that receives this
+    node's copies: first the spare node, and then the previously upgraded node, which is empty. The last of these nodes
+    removes the spare node in one of two ways. With `takes_over`, it gets the data directory of the stopped spare node.
+    With `empties_spare`, the copies relocate from the spare node back to it.
 
-    `spare_zone`: set if the spare node is a temporary master, with the zone in which it votes while dedicated masters
-    change zones. It joins before the first of them stops, and leaves when the last one has rejoined.
-
-    `leaving`: what the dry run expects to move off the node, None without a dry run. Only the ETA uses it.
-    `lacks_old_version`: the check has found that its host could not restore the version that it runs.
+    `spare_zone` is set if the spare node is a temporary master, and is the zone where it votes while dedicated masters
+    change zones. It joins before the first of them stops, and leaves after the last one rejoins.
     """
 
     node_id: str
@@ -128,26 +132,26 @@ class NodePlan:
 
     @property
     def has_temporary_master(self) -> bool:
-        """Whether its spare node is a temporary master, which holds no shards."""
+        """Whether the spare node is a temporary master, which holds no shards."""
         return self.spare_zone is not None
 
     @property
     def creates_spare(self) -> bool:
-        """Whether it is the first node that uses its spare node, so that Shardlift must create and start that one."""
+        """Whether this is the first node to use its spare node, which must therefore be created and started."""
         return self.spare is not None and self.fills == self.spare
 
     @property
     def spares_away(self) -> frozenset[str]:
-        """The name of the spare node if that one stops together with this node, to hand over its data folder."""
+        """The spare node's name, if it stops together with this node to hand over its data directory."""
         return frozenset({self.spare}) if self.takes_over and self.spare else frozenset()
 
 
 @dataclass(frozen=True, slots=True)
 class ZoneChange:
-    """A request to move nodes to other zones, with the field names of CSS, and its result.
+    """A request to move nodes to other zones, and its result. The field names follow the CSS API.
 
-    `source` and `target` are zone names, joined by commas. `final`: each zone, with the names of the nodes of the type
-    `inst_type` that are there in the end.
+    `source` and `target` are comma-separated zone names. `final` lists each zone with the nodes of type `inst_type`
+    that it contains afterward.
     """
 
     inst_type: str
@@ -164,13 +168,14 @@ class ZoneChange:
 
 @dataclass(frozen=True, slots=True)
 class ForcedZones:
-    """How a change of zones changes the values of forced awareness (`setting`).
+    """The changes to the forced awareness values (`setting`) that a zone migration requires.
 
     The engine reserves a share of the shard copies for each forced zone, and leaves them unassigned if that zone has no
-    data node. So Shardlift removes zones from the list before the first node moves, and adds zones after the last one.
+    data node. Zones are therefore removed from the list before the first node moves, and added after the last one.
 
-    `emptied`: forced zones that lose all their data nodes. `filled`: zones that get their first data nodes, and are not
-    forced yet. `configured`: the list in the configuration files of the nodes, if no cluster setting overrides it.
+    `emptied`: forced zones that lose all their data nodes.
+    `filled`: zones that get their first data nodes, and are not forced yet.
+    `configured`: the list in the nodes' configuration files, if no cluster setting overrides it.
     """
 
     emptied: tuple[str, ...]
@@ -191,9 +196,9 @@ class ForcedZones:
         return tuple(zone for zone in forced if zone not in self.emptied)
 
     def after(self, forced: Iterable[str], here: Collection[str]) -> tuple[str, ...]:
-        """Return the forced zones after the last node. `here`: the zones that have data nodes then.
+        """Return the forced zones after the last node has moved, given the zones that have data nodes by then.
 
-        It is idempotent, so the executor may call it again after a crash.
+        This is idempotent, so the executor can call it again after a crash.
         """
         kept = (zone for zone in forced if zone not in self.emptied or zone in here)
         new = (zone for zone in self.filled if zone in here)
@@ -202,22 +207,23 @@ class ForcedZones:
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """The batches of nodes of one task, in their order. The nodes of a batch are in one zone, and stop together.
+    """The ordered node batches of a task. The nodes in a batch are in the same zone and stop together.
 
-    `image_id`: the target of all nodes. `zones`: the requested change of zones, if any. `forced`: None if forced
-    awareness does not change. `aware`: Shardlift turns on zone awareness after the last node. `zone_attribute`: the
-    node attribute that contains the zone.
-
-    Only the ETA uses the last two fields, which are None in a plan of an older release. `balancing`: the estimate of
-    the final balancing. `balancing_max_s`: its time limit, from the settings when the task was created.
-
-    `downtime`: the only batch has all nodes. `downtime_s`: for how long clients are expected to get no answer. `keeps`:
-    the image that all nodes run before such an upgrade, if their hosts keep what it needs. `undoes`: the id of the
-    upgrade that a rollback or a rejection turns round. `automatic`: nobody has confirmed this rollback, so it must lose
-    no write. `warnings`: risks for the operator to know about, as sentences.
-
-    `findings`: the warnings of the check that admitted the task. `removable_settings`: the cluster settings that an
-    upgrade removes if the target archives them.
+    `image_id`: the target image for all nodes.
+    `zones`: the requested zone change, if any.
+    `forced`: None if forced awareness does not change.
+    `aware`: zone awareness is enabled after the last node.
+    `zone_attribute`: the node attribute that contains the zone.
+    `balancing`, `balancing_max_s`: the estimated final rebalancing, and its timeout as configured at task creation.
+    Both are used only for the ETA, and are None in plans stored by older releases.
+    `downtime`: a full-cluster restart, with all nodes in a single batch.
+    `downtime_s`: how long the cluster is expected to be unavailable.
+    `keeps`: the image that all nodes run before such an upgrade, if their hosts save rollback data.
+    `undoes`: the ID of the upgrade that a rollback or rejection undoes.
+    `automatic`: no operator confirmed this rollback, so it must not lose any writes.
+    `warnings`: risks to show to the operator, as sentences.
+    `findings`: the warnings from the admission check.
+    `removable_settings`: the cluster settings that an upgrade removes if the target archives them.
     """
 
     cluster_id: str

@@ -1,4 +1,4 @@
-"""When a task may start its next node: after a canary, while gates hold, in maintenance windows. Pure."""
+"""Policies that control when a task may start its next node: canaries, gates and maintenance windows. No I/O."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from shardlift.model.values.zones import zone
 
 
 class OnBreach(Choice):
-    """What a breached gate does: `wait` until it holds again (within a bound, then pause), `pause`, or `fail`."""
+    """The action to take when a gate's limit is exceeded. `wait` pauses the task if the wait times out."""
 
     WAIT = "wait"
     PAUSE = "pause"
@@ -22,10 +22,10 @@ class OnBreach(Choice):
 
 @dataclass(frozen=True, slots=True)
 class Gates:
-    """Limits that every node of the cluster must meet before Shardlift starts the next one. None is no limit.
+    """Limits that every node must meet before work on the next node starts. None means no limit.
 
-    Latencies are means per query and per indexing operation of one shard, between two readings. `rejections` counts
-    requests that a node's search and write queues refused between them. The percentages are of used heap and disk.
+    Latencies are averages per shard-level query or indexing operation between two samples. `rejections` counts the
+    requests rejected by a node's search and write queues in that interval. Percentages refer to heap and disk usage.
     """
 
     search_latency_ms: float | None = None
@@ -38,17 +38,17 @@ class Gates:
 
     @property
     def limits(self) -> dict[str, float]:
-        """Return the limits that are set, by name."""
+        """The configured limits, by name."""
         names = ("search_latency_ms", "write_latency_ms", "rejections", "heap_percent", "disk_percent")
         return {name: limit for name in names if (limit := getattr(self, name)) is not None}
 
 
 @dataclass(frozen=True, slots=True)
 class Window:
-    """A maintenance window: a node may start on `days` (0 is Monday) from `begin_min` to `end_min`.
+    """A maintenance window in which work on a node may start, on `days` (0 is Monday).
 
-    Minutes of the day, in `zone`: `UTC`, an offset such as `+02:00`, or an IANA name. A window whose end is not after
-    its begin ends on the next day.
+    `begin_min` and `end_min` are minutes since midnight. The time zone is `UTC`, an offset such as `+02:00`, or an IANA
+    name. If the end is not after the start, the window ends on the next day.
     """
 
     days: frozenset[int]
@@ -58,7 +58,10 @@ class Window:
 
     @classmethod
     def parse(cls, text: str) -> Window:
-        """Read `mon-fri 01:00-05:00 Europe/Berlin`. Without a zone, it is in UTC. Raises WrongValueError."""
+        """Parse a window such as `mon-fri 01:00-05:00 Europe/Berlin`.
+
+        The time zone defaults to UTC. Raises WrongValueError.
+        """
         first, *others = cls.all_of(text)
         if others:
             raise WrongValueError(f"{text!r} contains more than one window", "specify each window separately")
@@ -66,16 +69,16 @@ class Window:
 
     @classmethod
     def all_of(cls, text: str) -> tuple[Window, ...]:
-        """Read a text that may need several windows, such as `fri 22:00 - mon 06:00`. Raises WrongValueError."""
+        """Parse text that may span several windows, such as `fri 22:00 - mon 06:00`. Raises WrongValueError."""
         return tuple(cls(one.days, one.begin_min, one.end_min, one.zone or "UTC") for one in hours(text))
 
     def __str__(self) -> str:
         return str(Hours(self.days, self.begin_min, self.end_min, self.zone))
 
     def spans(self, now: datetime) -> list[tuple[datetime, datetime]]:
-        """Return begin and end, in UTC, of each opening from the day before `now` until two weeks after it.
+        """Return the UTC start and end of each occurrence, from the day before `now` until two weeks after it.
 
-        One week is not enough: daylight saving time can skip a window of one hour.
+        One week is not enough, because daylight saving time can skip a one-hour window.
         """
         here = zone(self.zone)
         today = now.astimezone(here).date()
@@ -85,7 +88,7 @@ class Window:
             if day.weekday() in self.days:
                 midnight = datetime.combine(day, time(), here)
                 length_min = (self.end_min - self.begin_min) % DAY_MIN or DAY_MIN
-                # Added to the wall clock's time, so that a window begins and ends by it also when it is put forward.
+                # Use wall-clock arithmetic, so that the window follows local time across daylight saving changes.
                 begin = midnight + timedelta(minutes=self.begin_min)
                 found.append((begin.astimezone(UTC), (begin + timedelta(minutes=length_min)).astimezone(UTC)))
         return found
@@ -93,11 +96,14 @@ class Window:
 
 @dataclass(frozen=True, slots=True)
 class Policy:
-    """How a task goes from one node to the next, and who works on the hosts.
+    """Options that control how a task proceeds between nodes, and who performs the work on the hosts.
 
-    `canary`: the first node rejoins without shards and waits for approval. Without `windows`, a node may always begin.
-    `by_hand`: a person works on the hosts, and Shardlift does the rest. `host_command`: this program does instead.
-    While a node is away for its restart, its host runs `script` (a file of the server), and then reboots if `reboot`.
+    `canary`: the first node rejoins without shards and waits for approval.
+    `windows`: the maintenance windows. If empty, work on a node can start at any time.
+    `by_hand`: an operator performs the host work, and Shardlift does the rest.
+    `host_command`: this command performs the host work instead.
+    `script`: a file on the server that each host runs while its node is down for a restart.
+    `reboot`: the host then reboots.
     `downtime`: all nodes stop together, and there is no canary.
     """
 
@@ -112,18 +118,18 @@ class Policy:
 
     @property
     def operated(self) -> bool:
-        """Whether an operator or their program works on the hosts. Then nodes always keep their disks."""
+        """Whether an operator or a host command performs the host work. In that case, nodes always keep their disks."""
         return self.by_hand or bool(self.host_command)
 
 
 def open_at(windows: Iterable[Window], now: datetime) -> bool:
-    """Return whether a node may start at that moment."""
+    """Return whether a maintenance window is open at the given time, or none is configured."""
     windows = tuple(windows)
     return not windows or any(begin <= now < end for window in windows for begin, end in window.spans(now))
 
 
 def next_opening(windows: Iterable[Window], now: datetime) -> datetime:
-    """Return the next time, in UTC, at which a window is open. That is `now` if one is open or if there are none."""
+    """Return when the next maintenance window opens, in UTC, or `now` if one is open or none is configured."""
     windows = tuple(windows)
     if open_at(windows, now):
         return now
@@ -131,9 +137,9 @@ def next_opening(windows: Iterable[Window], now: datetime) -> datetime:
 
 
 def here_words(text: str, now: datetime, here: tzinfo | None = None) -> str | None:
-    """Return when a window without a zone is open `here`, by default in the zone of this machine.
+    """Describe a window without a time zone in the zone `here`, which defaults to this machine's.
 
-    None if it names a zone, or if the hours there are those of UTC.
+    Return None if the window specifies a time zone, or if local time equals UTC.
     """
     window = Window.all_of(text)[0]
     if hours(text)[0].zone:

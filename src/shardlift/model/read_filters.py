@@ -19,7 +19,7 @@ class FilterKind(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class ReadFilter:
-    """One filter of the account. `role` is empty on Elasticsearch, which reports only the merged privileges."""
+    """A security filter on the account. `role` is empty on Elasticsearch, which reports only merged privileges."""
 
     kind: FilterKind
     patterns: tuple[str, ...]
@@ -38,9 +38,9 @@ class ReadFilter:
 
 @dataclass(frozen=True, slots=True)
 class ReadFilters:
-    """What the engine reports about the account's filters. An unsecured cluster has none.
+    """The account's security filters, as reported by the engine. An unsecured cluster has none.
 
-    `unknown`: why there may be more filters than those in `known`; empty if the list is complete.
+    `unknown`: why there may be more filters than those in `known`, or empty if the list is complete.
     `unreadable_roles`: the account's roles whose definitions it cannot read.
     """
 

@@ -1,6 +1,6 @@
-"""What only the check before an upgrade reads: templates, deprecations, security documents, files, Java and clients.
+"""Data used only by the pre-upgrade check: templates, deprecations, security, files, Java and clients.
 
-None always means "not known". `Readiness.unread` then says why.
+None always means unknown, and `Readiness.unread` gives the reason.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from shardlift.model.authentication import AuthenticationMethod
 
 @dataclass(frozen=True, slots=True)
 class TemplateSeen:
-    """One template of indices. `path`: where the REST API has it, such as `_index_template/logs`."""
+    """An index template. `path` is its REST path, such as `_index_template/logs`."""
 
     path: str
     settings: Mapping[str, str]
@@ -22,11 +22,13 @@ class TemplateSeen:
 
 @dataclass(frozen=True, slots=True)
 class Deprecation:
-    """One finding of Elasticsearch's own check for the next major version.
+    """An issue reported by Elasticsearch's deprecation API for the next major version.
 
-    `group` is the engine's word, such as `cluster_settings`. `subject` names the index, template or policy, and is
-    empty for the cluster and its nodes. `in_passing`: the rolling upgrade itself resolves it. `rebuild`: the index is
-    too old. `settings`: remove these, and it is resolved.
+    `group`: the engine's category, such as `cluster_settings`.
+    `subject`: the index, template or policy, or empty for the cluster and its nodes.
+    `in_passing`: the rolling upgrade itself resolves the issue.
+    `rebuild`: the index is too old and must be rebuilt.
+    `settings`: the settings to remove to resolve the issue.
     """
 
     group: str
@@ -42,10 +44,12 @@ class Deprecation:
 
 @dataclass(frozen=True, slots=True)
 class HostSeen:
-    """What a node reports about its host over the REST API.
+    """Host information that a node reports through the REST API.
 
-    `settings`: those of its configuration file. `own_java`: it does not run on the engine's bundled Java. `java`: the
-    feature release, such as 21. `collectors`: the garbage collectors, such as `G1 Young Generation`.
+    `settings`: the settings in its configuration file.
+    `own_java`: the node does not use the bundled JDK.
+    `java`: the feature release, such as 21.
+    `collectors`: the garbage collectors, such as `G1 Young Generation`.
     """
 
     node: str
@@ -66,17 +70,20 @@ class DataMount:
 
 @dataclass(frozen=True, slots=True)
 class Readiness:
-    """What the rules need to know to say whether a cluster is ready for a newer release.
+    """The data that rules need to decide whether a cluster is ready for an upgrade.
 
-    `expiry`: until when each certificate of the node that answered is valid, by its path on that node. `old_security`:
-    whether the security plugin's documents have the format that OpenSearch 3 does not read. `agents`: the programs that
-    have called the node that answered, such as `Filebeat/7.17.0`. `served`: until when the certificate at each URL is
-    valid; it may be that of a proxy. `open_searches`: the contexts of scrolls and points in time on each node that has
-    any, one for each shard. `date_formats`: those in each template, only on Elasticsearch 6. `nested_documents`: only
-    known before OpenSearch 2.12. `containers`: the nodes that run in one. `data_mounts`: by node name; only read if
-    there are containers. `endpoints`: the number of URLs through which Shardlift reaches the cluster. `authentication`:
-    the enabled authentication methods. `unknown_settings`: the nodes that have not reported their settings, or that
-    hide their paths.
+    `expiry`: the expiry date of each certificate on the responding node, by path.
+    `old_security`: whether the security plugin's documents have the legacy format that OpenSearch 3 cannot read.
+    `agents`: the user agents seen by the responding node, such as `Filebeat/7.17.0`.
+    `served`: the expiry date of the certificate at each URL, which may belong to a proxy.
+    `open_searches`: the scroll and point-in-time contexts (one per shard) on each node that has any.
+    `date_formats`: the date formats in each template, only on Elasticsearch 6.
+    `nested_documents`: only known before OpenSearch 2.12.
+    `containers`: the nodes that run in a container.
+    `data_mounts`: by node name, and only fetched if there are containers.
+    `endpoints`: the number of URLs that Shardlift uses to reach the cluster.
+    `authentication`: the enabled authentication methods.
+    `unknown_settings`: the nodes that did not report their settings, or that hide their paths.
     """
 
     templates: tuple[TemplateSeen, ...] = ()

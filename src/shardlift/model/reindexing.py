@@ -1,4 +1,4 @@
-"""Indices that Shardlift rebuilds on the present version, because the next version cannot open them."""
+"""Data types for rebuilding indices on the current version when the next version cannot open them."""
 
 from __future__ import annotations
 
@@ -13,9 +13,10 @@ WRITE_BLOCK = "index.blocks.write"
 
 @dataclass(frozen=True, slots=True)
 class IndexBody:
-    """Everything that it takes to create an index again, as `GET INDEX` returns it.
+    """The definition needed to recreate an index, as returned by `GET INDEX`.
 
-    `settings` are flat `index.*` keys. `aliases` have their properties by name. `data_stream`: the one it belongs to.
+    `settings` has flat `index.*` keys, and `aliases` maps names to their properties. `data_stream` is the data stream
+    that the index belongs to, if any.
     """
 
     name: str
@@ -26,7 +27,6 @@ class IndexBody:
 
     @property
     def blocked(self) -> bool:
-        """Whether the engine refuses to write documents."""
         return str(self.settings.get(WRITE_BLOCK)).lower() == "true"
 
     @property
@@ -36,7 +36,7 @@ class IndexBody:
 
 @dataclass(frozen=True, slots=True)
 class ReindexTask:
-    """The engine's work on a `_reindex`. `failure`: why it ended early, empty if it did not."""
+    """The progress of a `_reindex` task. `failure` is the reason it ended early, or empty."""
 
     copied: int
     total: int
@@ -46,10 +46,11 @@ class ReindexTask:
 
 @dataclass(frozen=True, slots=True)
 class Rebuild:
-    """An index to build again as the index `new`. None: Shardlift only deletes it, because nobody needs its documents.
+    """A planned index rebuild.
 
-    `size_bytes`: of all its shard copies, None if unknown. `blocks_writes`: clients that write to it get errors until
-    the new index is complete.
+    `new`: the name of the new index, or None if the documents are not needed and the index is only deleted.
+    `size_bytes`: the size of all its shard copies, or None if unknown.
+    `blocks_writes`: client writes fail until the new index is complete.
     """
 
     index: str
@@ -61,9 +62,10 @@ class Rebuild:
 
 @dataclass(frozen=True, slots=True)
 class ReindexPlan:
-    """What a target image needs. `findings`: the indices that Shardlift cannot build again, each with its remedy.
+    """The index rebuilds required for a target image.
 
-    `not_in_snapshot`: the indices to rebuild that no snapshot contains; None if that is unknown.
+    `findings`: the indices that Shardlift cannot rebuild, each with a remedy.
+    `not_in_snapshot`: the indices to rebuild that are not in any snapshot, or None if unknown.
     """
 
     rebuilds: tuple[Rebuild, ...]

@@ -1,4 +1,4 @@
-"""Requests to the service, and its small answers."""
+"""Request and simple result types of the service layer."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class Credentials:
-    """A key of a project. `sk` and `token` are secrets: only credentials.toml may keep them."""
+    """The credentials of a project. `sk` and `token` are secrets that may only be stored in credentials.toml."""
 
     url: str
     project_id: str
@@ -41,7 +41,7 @@ class Project:
 
 @dataclass(frozen=True, slots=True)
 class NodeGroup:
-    """New nodes of one instance type, dealt to the zones of the cluster in turn."""
+    """New nodes of one instance type, distributed round-robin across the cluster's zones."""
 
     instance_type: InstanceType
     count: int
@@ -49,9 +49,10 @@ class NodeGroup:
 
 @dataclass(frozen=True, slots=True)
 class CreateCluster:
-    """A new cluster. `image` is `opensearch:2.19.4` or an image id; `zones` are dealt to the nodes in turn.
+    """A request to create a cluster.
 
-    `simulation` is for the driver `sim` alone; None takes its defaults.
+    `image` is an image ID or a reference such as `opensearch:2.19.4`. Nodes are assigned to `zones` round-robin.
+    `simulation` applies only to the `sim` driver, and None selects its defaults.
     """
 
     project_id: str
@@ -84,11 +85,12 @@ RULE_FLAGS = tuple(option.name for option in fields(RuleOptions) if option.defau
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TaskOptions(RuleOptions):
-    """The options of a request that apply to each of its tasks.
+    """The request options that apply to each resulting task.
 
-    `policy`: how the task proceeds from node to node. `rehearse`: with host access, first start a copy of each node
-    with the image; None means yes for a task, and no for a check. `needs_batches`: refuse if each node would stop
-    alone, for clients that see no plan beforehand.
+    `policy`: how the task proceeds from node to node.
+    `rehearse`: with host access, first test-start a copy of each node on the target image. None means yes for a task
+    and no for a check.
+    `needs_batches`: reject the request if nodes can only stop one at a time, for clients that do not preview the plan.
     """
 
     agency: str = ""
@@ -104,11 +106,14 @@ def extract_options(source: RuleOptions, kind: type[RuleOptions]) -> dict[str, A
 
 @dataclass(frozen=True, slots=True)
 class UpgradeRequest(TaskOptions):
-    """An upgrade of all nodes of one cluster. A `strategy` of None selects the cluster's own.
+    """A request to upgrade all nodes of a cluster.
 
-    `upgrade_type` is a CSS type: `same` (a newer image of the same version), `cross` (another version of the same
-    engine), `cross-engine`, or None for any. `via`: images that the upgrade path must include, in order. `snapshot`:
-    take one first, and again if a later hop needs one. `reindex`: rebuild the indices that the next hop cannot open.
+    `strategy`: None selects the cluster's default.
+    `upgrade_type`: the CSS type, which is `same` (a newer image of the same version), `cross` (another version of the
+    same engine), `cross-engine`, or None for any.
+    `via`: images that the upgrade path must include, in order.
+    `snapshot`: take a snapshot first, and again if a later hop needs one.
+    `reindex`: rebuild the indices that the next hop cannot open.
     """
 
     cluster_id: str
@@ -134,7 +139,7 @@ class UpgradeKind(StrEnum):
 
 
 def choose_upgrade_kind(*, clusters: int, hops: int, via: Sequence[str], snapshot: bool) -> UpgradeKind:
-    """Return the simplest kind that can do this upgrade. `hops`: the most that any of the clusters needs."""
+    """Return the simplest upgrade kind that fits the request. `hops` is the maximum over all clusters."""
     if clusters > 1 or snapshot:
         return UpgradeKind.GROUP
     return UpgradeKind.PATH if hops > 1 or via else UpgradeKind.TASK
@@ -142,10 +147,10 @@ def choose_upgrade_kind(*, clusters: int, hops: int, via: Sequence[str], snapsho
 
 @dataclass(frozen=True, slots=True)
 class PolicyChange:
-    """A change to the policy of a task; None keeps a part as it is.
+    """An update to a task's policy. Fields that are None are left unchanged.
 
-    `gates`, by name, and `windows` replace all earlier ones; an empty value removes them. `canary` can only be False,
-    which approves the canary in advance.
+    `gates` (by name) and `windows` replace the existing values, and an empty value removes them. `canary` can only be
+    False, which approves the canary in advance.
     """
 
     canary: bool | None = None
@@ -155,10 +160,11 @@ class PolicyChange:
 
 @dataclass(frozen=True, slots=True)
 class MigrateRequest:
-    """A change of zones of all nodes of a CSS type (`ess`, `ess-cold`, `ess-client`, `ess-master`, `all`).
+    """A request to change the zones of all nodes of a type (`ess`, `ess-cold`, `ess-client`, `ess-master`, `all`).
 
-    `az_migrate` moves nodes from the zone `source` to the zone `target`. `multi_az_change` spreads them evenly over all
-    zones of `target`, joined by commas, and moves as few nodes as possible. None: `target` decides, by its zones.
+    `az_migrate` moves nodes from the zone `source` to the zone `target`. `multi_az_change` spreads them evenly over the
+    comma-separated zones in `target`, moving as few as possible. If `migrate_type` is None, it is inferred from
+    `target`.
     """
 
     cluster_id: str
@@ -173,10 +179,10 @@ class MigrateRequest:
 
 @dataclass(frozen=True, slots=True)
 class ReplaceRequest:
-    """A new host for one node, given by id or name.
+    """A request to replace a node, given by ID or name.
 
-    `migrate_data`: Shardlift evacuates the node first. Otherwise its data comes from the other copies of its shards.
-    `host`: the one to which the node moves; empty if it stays where it is, and gets an empty data folder.
+    `migrate_data`: evacuate the node first. Otherwise its shards are recovered from other copies.
+    `host`: the destination host. If empty, the node stays on its host and gets an empty data directory.
     """
 
     cluster_id: str
@@ -189,10 +195,10 @@ class ReplaceRequest:
 
 @dataclass(frozen=True, slots=True)
 class RestartRequest:
-    """A restart of nodes, one by one. `value` names them, joined by commas.
+    """A request for a rolling restart.
 
-    `by` says what `value` has: types for `role`, ids or names for `node`, zones for `az`. `policy`: how the task goes
-    from node to node, and what happens on each host while its node is away.
+    `value` is a comma-separated list of node types, node IDs or names, or zones, depending on `by`. `policy` controls
+    how the task proceeds between nodes, and what runs on each host while its node is down.
     """
 
     cluster_id: str
@@ -206,14 +212,16 @@ Move = MigrateRequest | ReplaceRequest | RestartRequest
 
 @dataclass(frozen=True, slots=True)
 class Intent(TaskOptions):
-    """What a task should do with which nodes, for every kind of request.
+    """The nodes and goal of a task, in a form common to all request types.
 
-    `chosen`: names of the nodes, None for those that do not run the image yet. `to_zones`: the new zones of those that
-    move. `unsaved`: nodes come back with an empty disk, and Shardlift does not evacuate them before. `zones`: the
-    requested change of zones. `hosts`: the new host of each node that moves.
-    `snapshot_first`: a check counts on a snapshot that Shardlift would take. `node_s`: how long a node was away in the
-    cluster's last task; None if unknown.
-    `skipped`: warnings of names in the request that match no node.
+    `chosen`: the node names, or None for all nodes that do not run the image yet.
+    `to_zones`: the new zone of each node that moves.
+    `unsaved`: nodes rejoin with an empty disk, without being evacuated first.
+    `zones`: the requested zone change.
+    `hosts`: the new host of each node that moves.
+    `snapshot_first`: the check assumes that Shardlift takes a snapshot first.
+    `node_s`: how long a node was down in the cluster's previous task, or None if unknown.
+    `skipped`: warnings about requested names that match no node.
     """
 
     kind: TaskKind
@@ -229,12 +237,12 @@ class Intent(TaskOptions):
 
     @property
     def installs(self) -> bool:
-        """Whether Shardlift brings the image to the hosts. A restart needs none, and others fetch it themselves."""
+        """Whether Shardlift installs the image on the hosts. False for restarts and operator-managed hosts."""
         return self.kind is not TaskKind.REBOOTING and not self.policy.operated
 
 
 def upgrade_intent(cluster: Cluster, request: UpgradeRequest, *, snapshot_first: bool = False) -> Intent:
-    """Return the intent for one hop. `snapshot_first`: its snapshot is still to be taken, so rules may count on it."""
+    """Build the intent for one upgrade hop. With `snapshot_first`, rules may assume that a snapshot will be taken."""
     return Intent(
         kind=TaskKind.UPGRADING,
         strategy=Strategy.IN_PLACE if request.policy.downtime else request.strategy or cluster.strategy,
@@ -245,7 +253,7 @@ def upgrade_intent(cluster: Cluster, request: UpgradeRequest, *, snapshot_first:
 
 @dataclass(frozen=True, slots=True)
 class Page(Generic[T]):
-    """Some `items` of `total`."""
+    """One page of results, with the total number of items."""
 
     total: int
     items: tuple[T, ...]
@@ -253,7 +261,7 @@ class Page(Generic[T]):
 
 @dataclass(frozen=True, slots=True)
 class NodeState:
-    """A node now: its process, and the version that it reports. Both are None if unknown."""
+    """The current state of a node. `pid` and `version` are None if unknown."""
 
     pid: int | None
     version: str | None

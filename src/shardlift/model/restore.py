@@ -1,4 +1,4 @@
-"""What a snapshot can bring back, what is in its way, and how far a restore is."""
+"""Data types for snapshot restores: contents, options, conflicts and progress."""
 
 from __future__ import annotations
 
@@ -13,10 +13,13 @@ NO_INDICES = "-*"  # selects only the missing templates, pipelines, scripts, pol
 
 @dataclass(frozen=True, slots=True)
 class Contents:
-    """What a finished snapshot has. `indices` include those of its data streams. `incomplete`: these lack shards.
+    """The contents of a finished snapshot.
 
-    `sizes`: bytes of the primaries by index, None if the engine did not say them in time. `failures`: why shards are
-    missing. `feature_states`: the system indices of each Elasticsearch feature.
+    `indices`: includes the backing indices of data streams.
+    `incomplete`: the indices with missing shards.
+    `sizes`: the primary size of each index in bytes, or None if the engine did not report it in time.
+    `failures`: why shards are missing.
+    `feature_states`: the system indices of each Elasticsearch feature.
     """
 
     indices: tuple[str, ...]
@@ -30,7 +33,10 @@ class Contents:
 
 @dataclass(frozen=True, slots=True)
 class RestoreOptions:
-    """What a restore may replace. `replace`: existing indices. `confirm`: the name of the target cluster."""
+    """Options that let a restore overwrite existing data.
+
+    `replace` allows replacing existing indices. `confirm` is the name of the target cluster.
+    """
 
     replace: bool = False
     global_state: bool = False
@@ -39,7 +45,7 @@ class RestoreOptions:
 
 
 class NameKind(StrEnum):
-    """What can have a name in a cluster. They all share one set of names."""
+    """The kinds of resources that share a cluster's index namespace."""
 
     INDEX = "an index"
     CLOSED = "a closed index"
@@ -49,10 +55,11 @@ class NameKind(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class RestoreOrder:
-    """What an engine is to restore. `names`: of indices and data streams in the snapshot, without patterns.
+    """The parameters of a restore request to the engine.
 
-    `pattern` and `replacement` are those of Java's `replaceAll`, and empty if the names stay. `feature_states`: None
-    leaves them to the engine, which restores all of them with the global state.
+    `names`: the exact names of indices and data streams in the snapshot.
+    `pattern`, `replacement`: the arguments of Java's `replaceAll`, or empty to keep the names.
+    `feature_states`: None for the engine's default, which restores all of them with the global state.
     """
 
     repository: str
@@ -67,7 +74,7 @@ class RestoreOrder:
 
 @dataclass(frozen=True, slots=True)
 class ObjectName:
-    """`kind`: an `ObjectKind`, or `alias`."""
+    """A reference to a cluster object. `kind` is an `ObjectKind` or `alias`."""
 
     kind: str
     name: str
@@ -75,7 +82,7 @@ class ObjectName:
 
 @dataclass(frozen=True, slots=True)
 class Missing:
-    """Something that the application may need, and that the restore could not provide."""
+    """A dependency that the application may need but that could not be restored."""
 
     kind: str
     name: str
@@ -85,7 +92,7 @@ class Missing:
 
 @dataclass(frozen=True, slots=True)
 class Suspension:
-    """A lifecycle policy that would have deleted a restored index. `resume`: the request that lets it continue."""
+    """A lifecycle policy suspended because it would delete a restored index. `resume` is the request to resume it."""
 
     index: str
     policy: str
@@ -94,7 +101,10 @@ class Suspension:
 
 @dataclass(frozen=True, slots=True)
 class RestoreReport:
-    """What a restore did besides restoring indices. `not_needed`: saved objects that a partial restore left out."""
+    """The results of a restore other than its indices.
+
+    `not_needed` lists the saved objects that a partial restore skipped.
+    """
 
     created: tuple[ObjectName, ...] = ()
     missing: tuple[Missing, ...] = ()
@@ -104,17 +114,20 @@ class RestoreReport:
 
     @property
     def commands(self) -> tuple[str, ...]:
-        """Return the commands and requests in its remedies and warnings."""
+        """The commands and requests in the report's remedies and warnings."""
         texts = (*(one.remedy for one in self.missing), *(one.resume for one in self.suspended), *self.warnings)
         return join_remedies(" ", texts).commands
 
 
 @dataclass(frozen=True, slots=True)
 class IndexRestore:
-    """An index whose primaries come from a snapshot. Of its `shards`, `left` have not started, and `failed` never will.
+    """The restore progress of one index.
 
-    `problem`: the engine's words for a failure, if it has any. `started_at_ms`: 0 until the first shard has begun.
-    `node_id`: where it failed.
+    `left`: the number of primaries that have not started.
+    `failed`: the number of primaries that failed permanently.
+    `problem`: the engine's failure message, if any.
+    `started_at_ms`: 0 until the first shard starts recovering.
+    `node_id`: the node where the restore failed.
     """
 
     index: str
@@ -130,7 +143,10 @@ class IndexRestore:
 
 @dataclass(frozen=True, slots=True)
 class RestoresSeen:
-    """`restored`: an index leaves them once its primaries have moved or restarted. `indices`: all of the cluster."""
+    """The restored indices of a cluster, and the names of all its indices.
+
+    An index disappears from `restored` once its primaries have relocated or restarted.
+    """
 
     restored: tuple[IndexRestore, ...] = ()
     indices: tuple[str, ...] = ()

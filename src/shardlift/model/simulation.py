@@ -13,11 +13,11 @@ SPEED_MAX = 10_000.0
 
 @dataclass(frozen=True, slots=True)
 class Simulation:
-    """The data and the speed of a simulated cluster.
+    """The data size and speed of a simulated cluster.
 
-    `data_bytes`: of all primaries, spread evenly over `indices`. `replicas` None: one where there is a second node.
-
-    `speed`: seconds of the cluster's own time that pass in one second, more than 0, at most `SPEED_MAX`.
+    `data_bytes`: the total size of all primaries, spread evenly over `indices`.
+    `replicas`: None means one replica if there is a second node.
+    `speed`: simulated seconds per real second. It must be positive and at most `SPEED_MAX`.
     """
 
     data_bytes: int = 2**30
@@ -40,12 +40,17 @@ class FaultKind(Choice):
 
 @dataclass(frozen=True, slots=True)
 class Fault:
-    """One fault of one simulated cluster. Which fields count depends on `kind`; the others are None.
+    """A fault injected into a simulated cluster. Fields that do not apply to its `kind` are None.
 
-    `node` is a node's name, `order` a sub-step, `call` an operation of the CSS API, `status` what it answers instead,
-    `factor` how many times slower. `times`: how often it still strikes, None until it is cleared. `lost`: the call is
-    carried out first, and only its answer is lost. `code` and `body`: of that answer. `delay_s`: real seconds before
-    it. `cut`: the connection ends instead. A call with neither `status` nor `cut` works, but late.
+    `node`: a node name.
+    `order`: a sub-step number.
+    `call`: a CSS API operation.
+    `status`, `code`, `body`: the response to return instead.
+    `factor`: the slowdown factor.
+    `times`: the remaining number of occurrences, or None to repeat until cleared.
+    `lost`: the request is executed, and only its response is lost.
+    `delay_s`: the delay before the response, in real seconds.
+    `cut`: close the connection instead of responding. Without `status` or `cut`, the request is only delayed.
     """
 
     id: str

@@ -1,4 +1,4 @@
-"""Snapshots of a cluster, how they are taken automatically, and when the next one is due."""
+"""Snapshots, repositories and the schedule for automatic snapshots."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ _PERIOD = re.compile(r"([01]\d|2[0-3]):00 GMT([+-])(0\d|1[0-4]):([0-5]\d)")
 
 
 class SnapshotState(StrEnum):
-    """States in the engine's words. A PARTIAL snapshot lacks shards."""
+    """Snapshot states reported by the engine. A PARTIAL snapshot has missing shards."""
 
     RUNNING = "IN_PROGRESS"
     SUCCESS = "SUCCESS"
@@ -22,7 +22,7 @@ class SnapshotState(StrEnum):
 
 
 class VerificationStatus(StrEnum):
-    """What the verifications of its repository mean for a snapshot. Only FAILED discounts it as a backup."""
+    """The repository verification status of a snapshot. Only FAILED disqualifies it as a backup."""
 
     PASSED = "passed"
     FAILED = "failed"
@@ -44,10 +44,13 @@ class VerificationResult:
 
 @dataclass(frozen=True, slots=True)
 class SnapshotSeen:
-    """A snapshot as the engine lists it. `ended_at` is None while it runs.
+    """A snapshot, as reported by the engine.
 
-    `version`: of the engine that took it, empty if unknown. Newer Elasticsearch names a range, such as `8.12.0-8.12.2`.
-    `foreign`: Shardlift has taken it of another cluster. Times are None if nobody has read its details.
+    Timestamps are None unless its details were fetched, and `ended_at` is also None while it is running.
+
+    `version`: the engine version that took it, or empty if unknown. Newer Elasticsearch releases report a range, such
+    as `8.12.0-8.12.2`.
+    `foreign`: Shardlift took it from a different cluster.
     `unsafe`: it may contain files from the history that a rollback abandoned.
     """
 
@@ -67,10 +70,12 @@ class SnapshotSeen:
 
 @dataclass(frozen=True, slots=True)
 class RepositorySeen:
-    """A repository of snapshots. `problem`: why Shardlift could not read all of it, if it has tried.
+    """A snapshot repository, as reported by the engine.
 
-    `unsafe`: new snapshots in it may reuse files from the history that a rollback abandoned. `verification`: the
-    latest recorded result, if any. `unverified`: it holds the backup of an index, which no verification has covered.
+    `problem`: why an attempt to read it was incomplete.
+    `unsafe`: new snapshots in it may reuse files from the history that a rollback abandoned.
+    `verification`: the latest recorded result, if any.
+    `unverified`: it holds an index backup that no verification has covered.
     """
 
     name: str
@@ -82,15 +87,15 @@ class RepositorySeen:
 
     @property
     def failed(self) -> bool:
-        """Whether it failed its latest verification."""
+        """Whether the repository failed its latest verification."""
         return bool(self.verification and self.verification.failure)
 
 
 @dataclass(frozen=True, slots=True)
 class Snapshot:
-    """A snapshot in Shardlift's repository, with what Shardlift noted about it. `id` follows from cluster and name.
+    """A snapshot in Shardlift's repository, with its stored metadata. `id` is derived from the cluster and name.
 
-    `skipped`: the objects that Shardlift could not save with it. Only set for a snapshot that it has just started.
+    `skipped`: the objects that could not be saved with it. Only set for a snapshot that was just started.
     `verification_error`: why the repository's latest verification failed or could not run.
     """
 
@@ -104,12 +109,14 @@ class Snapshot:
 
 @dataclass(frozen=True, slots=True)
 class SnapshotSettings:
-    """How a cluster's snapshots are taken.
+    """The snapshot configuration of a cluster.
 
-    `enabled`: whether the snapshot function is on. `bucket`, `base_path` and `agency` are only reported back.
-    `max_snapshot_rate` and `max_restore_rate`: bytes a second and node, such as `40mb`; empty for the engine's default.
-    The rest is the policy of automatic snapshots, which Shardlift takes while `automatic` is true. `period` is a full
-    hour with its zone, such as `02:00 GMT+08:00`.
+    `enabled` turns the snapshot feature on. `bucket`, `base_path` and `agency` are only reported back to clients.
+    `max_snapshot_rate` and `max_restore_rate` are in bytes per second per node, such as `40mb`, or empty for the
+    engine's default.
+
+    The remaining fields configure automatic snapshots, which are taken while `automatic` is true. `period` is a full
+    hour with a time zone, such as `02:00 GMT+08:00`.
     """
 
     enabled: bool = False
@@ -126,7 +133,7 @@ class SnapshotSettings:
     frequency: str = "DAY"
 
     def last_due(self, now: datetime) -> datetime:
-        """Return the last moment up to `now` at which an automatic snapshot was due."""
+        """Return the latest time, at or before `now`, when an automatic snapshot was due."""
         hour, zone = parse_period(self.period)
         local = now.astimezone(zone)
         due = local.replace(hour=hour, minute=0, second=0, microsecond=0)
@@ -138,7 +145,7 @@ class SnapshotSettings:
 
 
 def parse_period(text: str) -> tuple[int, timezone]:
-    """Return the hour and the zone of `HH:00 GMT+HH:MM`. Raises ValueError for any other text."""
+    """Parse `HH:00 GMT+HH:MM` into an hour and a time zone. Raises ValueError for any other format."""
     found = _PERIOD.fullmatch(text)
     if found is None:
         raise ValueError("expected a full hour with a time zone, such as 02:00 GMT+08:00")

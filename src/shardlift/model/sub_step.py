@@ -6,20 +6,20 @@ from enum import IntEnum
 from typing import Self
 
 STOPPING = "stopping"
-"""Key in the progress of sub-step 6, from the moment in which Shardlift stops the node."""
+"""The progress key that sub-step 6 sets when Shardlift starts to stop the node."""
 
 
 class SubStep(IntEnum):
-    """One sub-step, in the order in which a node goes through them.
+    """The sub-steps performed for each node, in execution order.
 
-    The number is its `order` in the API and in the database, so it never changes. `title` and `desc` are what people
-    read. The CSS API prescribes those of the first and the last sub-step.
+    The value is the `order` in the API and the database, so it must never change. `title` and `desc` are shown to
+    users, and the CSS API prescribes them for the first and last sub-steps.
     """
 
     title: str
     desc: str
 
-    def __new__(cls, order: int, title: str = "", desc: str = "") -> Self:  # defaults: SubStep(6) finds a member
+    def __new__(cls, order: int, title: str = "", desc: str = "") -> Self:  # the defaults allow SubStep(6)
         member = int.__new__(cls, order)
         member._value_ = order
         member.title = title
@@ -72,5 +72,5 @@ class SubStep(IntEnum):
     )
 
 
-# In a batch, all nodes go through these sub-steps at the same time. They change no cluster setting.
+# These sub-steps run in parallel for all nodes in a batch. They do not change any cluster setting.
 AT_ONCE = frozenset({SubStep.NODE_SHUTDOWN, SubStep.NODE_START})

@@ -22,7 +22,7 @@ from shardlift.text.readable import some
 
 
 class TaskKind(StrEnum):
-    """The CSS `actions` words. CSS has none for the last two, which undo an upgrade (`Plan.undoes`)."""
+    """Task types, named as in the CSS `actions` field. The last two undo an upgrade and have no CSS equivalent."""
 
     UPGRADING = "UPGRADING"
     AZ_MIGRATION = "AZ_MIGRATION"
@@ -33,7 +33,7 @@ class TaskKind(StrEnum):
 
     @property
     def done_word(self) -> str:
-        """Return the end of a sentence that starts with `1 of 3 nodes`."""
+        """The phrase that follows `1 of 3 nodes` in a progress message."""
         return _DONE_WORDS[self]
 
 
@@ -46,11 +46,11 @@ _DONE_WORDS = {
     TaskKind.REJECTING: "run {image} again",
 }
 NEW_IMAGE = (TaskKind.UPGRADING, TaskKind.ROLLING_BACK, TaskKind.REJECTING)
-"""The kinds that give nodes another image. After one of them, nobody can retry an earlier task."""
+"""The task kinds that change a node's image. Earlier tasks cannot be retried after one of these."""
 
 
 class Mode(StrEnum):
-    """How a task takes its nodes through the sub-steps. Each mode has one procedure, and one set of phrases."""
+    """The execution mode of a task. Each mode has its own procedure and messages."""
 
     ROLLING = "rolling"
     FULL_RESTART = "full_restart"
@@ -62,7 +62,7 @@ _RECOVERY_MODES = {TaskKind.ROLLING_BACK: Mode.ROLLBACK, TaskKind.REJECTING: Mod
 
 
 class TaskStatus(StrEnum):
-    """The status words of the CSS API. A new task is RUNNING at once."""
+    """Task statuses in the CSS API. A new task is RUNNING immediately."""
 
     RUNNING = "RUNNING"
     SUCCESS = "SUCCESS"
@@ -78,30 +78,32 @@ class StepStatus(StrEnum):
 
 
 class Preparation(StrEnum):
-    """What the hosts of a task still need. Both include the download; only REHEARSE starts a copy of each node."""
+    """The pending host preparation of a task. Both include the download; only REHEARSE starts a copy of each node."""
 
     INSPECT = "inspect"
     REHEARSE = "rehearse"
 
 
-# For loops over the 13,000 rows of a large task: Python 3.11 needs longer to find a member than to compare it.
+# Aliases for loops over the 13,000 rows of a large task. In Python 3.11, looking up an enum member is slower than
+# comparing it.
 _RUNNING, _SUCCESS, _FAILED = StepStatus.RUNNING, StepStatus.SUCCESS, StepStatus.FAILED
 _NODE, _STATUS, _BEGIN = attrgetter("node"), attrgetter("status"), attrgetter("begin")
 
 WORK_DONE_AT = "work_done_at"
-"""Key in `progress` and `evidence` of the last sub-step: since when it only waits for the task to end (ISO time)."""
-WITHOUT_DATA = "without_data"  # in the evidence of a sub-step or a wait
+"""The progress and evidence key for the ISO time since which the last sub-step only waits for the task to end."""
+WITHOUT_DATA = "without_data"  # an evidence key of a sub-step or a wait
 APPROVED_AT = "approved_at"
-"""The same for the sub-step in which a canary has waited: when that wait ended."""
+"""The progress and evidence key for the ISO time when a canary's wait for approval ended."""
 
 
 @dataclass(frozen=True, slots=True)
 class StepRow:
-    """The journal row of one (node, order). `evidence` is JSON-ready: what was seen, findings, the engine log's tail.
+    """The journal row for one sub-step of one node.
 
-    `revision` is that of its task at which the row last changed.
-    `progress` says, while RUNNING, how far it is and what it waits for: `waiting_for`, `shards_left`, `bytes_left`,
-    `recovery_limit_bytes_per_s`, `lease_wait_s` (from `begin` on, sub-step 4 waits about so long for the engine).
+    `evidence`: JSON-serializable observations, findings and the tail of the engine log.
+    `revision`: the task revision at which the row last changed.
+    `progress`: while RUNNING, `waiting_for`, `shards_left`, `bytes_left`, `recovery_limit_bytes_per_s` and
+    `lease_wait_s` (about how long sub-step 4 waits for the engine, counted from `begin`).
     """
 
     task_id: str
@@ -119,41 +121,44 @@ class StepRow:
 
     @property
     def work_done(self) -> bool:
-        """Return whether the sub-step is RUNNING only because the task has not ended yet."""
+        """Whether the sub-step is RUNNING only because the task has not ended yet."""
         return self.status is StepStatus.RUNNING and WORK_DONE_AT in self.progress
 
     @property
     def waits(self) -> Wait | None:
-        """Return what the sub-step waits for while it is RUNNING."""
+        """What the sub-step is waiting for, or None if it is not waiting."""
         return Wait.from_progress(self.progress) if self.status is StepStatus.RUNNING else None
 
     @property
     def done_at(self) -> datetime | None:
-        """Return when the work was done, None before that. The last sub-step ends later, together with the task."""
+        """The time when the work finished, or None. The last sub-step ends later than this, together with the task."""
         done_at = self.progress.get(WORK_DONE_AT) or self.evidence.get(WORK_DONE_AT)
         return datetime.fromisoformat(str(done_at)) if done_at else self.end
 
     @property
     def approved_at(self) -> datetime | None:
-        """Return when its wait for an approval ended. None without such a wait, or while it lasts."""
+        """The time when the wait for approval ended, or None if there was no such wait or it is ongoing."""
         approved_at = self.progress.get(APPROVED_AT) or self.evidence.get(APPROVED_AT)
         return datetime.fromisoformat(str(approved_at)) if approved_at else None
 
 
 @dataclass(frozen=True)
 class Task:
-    """One request to act on a cluster, its plan and how far it has come.
+    """An accepted request to operate on a cluster, with its plan and progress.
 
-    `steps` are in plan order, then sub-step order. `current` names the nodes being worked on; `completed` those whose
-    13 sub-steps are all SUCCESS. `execute_times` counts the runs: 1, and one more for each retry.
-    `revision` grows with each journal write, so that a reader can wait for the next change.
-
-    A person or the policy can set a RUNNING task to `paused`. It finishes its current node first; then it is `at_rest`
-    and can stay so for any time. While it waits for a maintenance window, `hold_until` is the next opening.
-    `between_nodes` says why it does not start the next node, or that nobody reaches the cluster.
-    `approved`: its canary may take shards. `rejected`: an operator wants the canary to return to its old version.
-    `to_prepare`: None once its hosts are prepared; until then it is `at_rest`.
-    `queue_position` (1 is next) is computed when the task is read, and None if the task does not wait for its turn.
+    `steps`: sorted in plan order, then sub-step order.
+    `current`: the nodes being worked on.
+    `completed`: the nodes whose 13 sub-steps all succeeded.
+    `execute_times`: 1 plus the number of retries.
+    `revision`: increases with every journal write, so that readers can wait for the next change.
+    `paused`: set on a RUNNING task by an operator or the policy. The task finishes its current node, and is then
+    `at_rest` for as long as necessary.
+    `hold_until`: the start of the maintenance window that the task is waiting for.
+    `between_nodes`: why the next node has not started, or that the cluster is unreachable.
+    `approved`: the canary may receive shards.
+    `rejected`: an operator has requested that the canary be reverted to its old version.
+    `to_prepare`: None once the hosts are prepared. Until then, the task is `at_rest`.
+    `queue_position`: computed on read, where 1 is next. None if the task is not queued.
     """
 
     id: str
@@ -199,13 +204,13 @@ class Task:
 
     @cached_property
     def current(self) -> tuple[str, ...]:
-        """Nodes that have begun and are not done. For a finished task that failed: the node it failed at."""
+        """The nodes that are in progress or, for a failed task, the node where it failed."""
         begun = self._states
         return tuple(name for name in self.total if begun.get(name) == (False, True))
 
     @cached_property
     def shown_node(self) -> str | None:
-        """The node to look at: one that failed, else the one being worked on, the next one, or the last one done."""
+        """The node to display. In order of preference: the failed, current, next or last completed node."""
         failed = next((row.node for row in self.steps if row.status is _FAILED), None)
         if failed is not None:
             return failed
@@ -222,19 +227,19 @@ class Task:
 
     @cached_property
     def waits(self) -> Wait | None:
-        """Return what the task waits for: the wait of its running sub-step, or the one between two nodes."""
+        """What the task is waiting for, either in its running sub-step or between nodes."""
         if self.status is not TaskStatus.RUNNING:
             return None
         if self.at_rest and self.paused:
             return self.between_nodes or paused(self.id)
         running = (row for row in self.steps if row.status is _RUNNING)
         waits = self.between_nodes or next((waits for row in running if (waits := row.waits)), None)
-        # The sub-step notices an answer only at its next look.
+        # The sub-step only notices an approval or rejection at its next poll.
         return None if waits and waits.kind is WaitKind.APPROVAL and (self.approved or self.rejected) else waits
 
     @property
     def warnings(self) -> tuple[str, ...]:
-        """Return a sentence for each node that has rejoined without its data, and for each risk to a recovery."""
+        """Warnings about nodes that rejoined without their data, and about risks to recovery."""
         rejoins = (row for row in self.steps if row.order == SubStep.CLUSTER_REJOIN)
         emptied = (
             f"{row.node} rejoined without its data: its node ID has changed. Check path.data and its volume."
@@ -258,38 +263,37 @@ class Task:
 
     @property
     def may_go_on(self) -> bool:
-        """Return whether it needs what it has left on hosts. Someone may retry it as soon as it has failed."""
+        """Whether the task is running or can be retried, and so still needs its files on the hosts."""
         return self.status is TaskStatus.RUNNING or (self.status is TaskStatus.FAILED and not self.aborting)
 
     @property
     def rejection_id(self) -> str:
-        """Return the id of the task that takes its canary back. It is known before that task exists."""
+        """The ID of the task that would revert the canary. It is deterministic, and known before that task exists."""
         return str(uuid.uuid5(uuid.NAMESPACE_URL, f"shardlift:rejection:{self.id}"))
 
     @cached_property
     def succeeded(self) -> tuple[StepRow, ...]:
-        """Return the sub-steps that are SUCCESS."""
         return tuple(row for row in self.steps if row.status is _SUCCESS)
 
     @cached_property
     def begun_at(self) -> datetime | None:
-        """Return when the first node began. That can be days after `created_at`."""
+        """The time when work on the first node started, which can be days after `created_at`."""
         return min((row.begin for row in self.steps if row.begin is not None), default=None)
 
     @property
     def moved_at(self) -> datetime:
-        """Return when something last moved: a sub-step began or ended, or a copy grew."""
+        """The last time that a sub-step started or ended, or shard data was transferred."""
         times = (self.created_at, self.bytes_moved_at, *(at for row in self.steps for at in (row.begin, row.end)))
         return max(at for at in times if at is not None)
 
     @property
     def blocked_by(self) -> str | None:
-        """Return what the task waits for, and the commands that can end the wait."""
+        """A description of what the task is waiting for, with the commands that can end the wait."""
         return str(waits) if (waits := self.waits) else None
 
     @property
     def waiting_for(self) -> str | None:
-        """Return why the task does not start the next node, and the commands that can end the wait."""
+        """The reason why the next node has not started, with the commands that can end the wait."""
         return str(self.between_nodes) if self.between_nodes else None
 
     def steps_of(self, node: str) -> tuple[StepRow, ...]:
@@ -304,7 +308,7 @@ class Task:
 
     @cached_property
     def _states(self) -> Mapping[str, tuple[bool, bool]]:
-        """By node: whether all rows are SUCCESS, and whether any has begun."""
+        """For each node, whether all sub-steps have succeeded and whether any has started."""
         return {
             node: (countOf(map(_STATUS, rows), _SUCCESS) == len(rows), any(map(_BEGIN, rows)))
             for node, rows in self._by_node.items()
@@ -312,14 +316,14 @@ class Task:
 
 
 def cause_from(desc: str, evidence: Mapping[str, object]) -> str:
-    """Return why a sub-step has failed: what the engine's log says, or else Shardlift's error."""
+    """Return why a sub-step failed, preferring the cause from the engine log over Shardlift's error."""
     return str(evidence.get("cause") or evidence.get("error") or desc)
 
 
 def partial_account(task: Task, done: Sequence[str], image: Image | None) -> str:
-    """Say how far a task came that ended early: `1 of 3 nodes run opensearch:3.4.0 (a), b, c as before`.
+    """Describe the progress of a task that ended early: `1 of 3 nodes run opensearch:3.4.0 (a), b, c unchanged`.
 
-    `image` is the task's target, None when it has left the catalogue.
+    `image` is the task's target, or None if it has been removed from the catalog.
     """
     left = [name for name in task.total if name not in done]
     named = f" ({some(done)})" if done else ""
@@ -329,7 +333,7 @@ def partial_account(task: Task, done: Sequence[str], image: Image | None) -> str
 
 
 def _target_name(plan: Plan, image: Image) -> str:
-    """Name the target by its version, or by its display name if the nodes run the same version already."""
+    """Return the target's `engine:version`, or its display name if a node already runs the same version."""
     same = str(image.version) in {node.from_version for node in plan.nodes}
     return image.display_name if same else image.reference
 

@@ -1,4 +1,4 @@
-"""The time series of a task: how fast its cluster answered, and how many bytes had moved, over time."""
+"""Time series of cluster latency and bytes moved during a task."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ from shardlift.model.observation import NodeSeen
 
 STEP_S = 15.0
 POINTS_MAX = 240
-GAP_STEPS = 2.5  # a longer time between two points is a gap
+GAP_STEPS = 2.5  # points that are more steps apart than this form a gap
 
 
 @dataclass(frozen=True, slots=True)
 class Served:
-    """What the nodes have counted in a span of time: work on single shards, its time, and refused requests."""
+    """Node counters for a time interval: shard-level operations, the time spent on them, and rejected requests."""
 
     searches: int = 0
     search_time_ms: int = 0
@@ -33,7 +33,7 @@ class Served:
 
     @property
     def search_ms(self) -> float | None:
-        """Return the mean time of a search, None without any."""
+        """The mean search latency, or None if there were no searches."""
         return self.search_time_ms / self.searches if self.searches else None
 
     @property
@@ -42,9 +42,10 @@ class Served:
 
     @classmethod
     def between(cls, earlier: Sequence[NodeSeen], later: Sequence[NodeSeen], since: datetime | None = None) -> Served:
-        """Return the load between two readings, of which the first was at `since`. Without it: since the nodes started.
+        """Compute the load between two samples of node statistics.
 
-        The counts of a node begin anew when it restarts. An older process that the first reading lacks does not count.
+        `since` is the time of the earlier sample. Without one, the load is counted from node startup. Counters reset
+        when a node restarts. A process that started before `since` but is missing from the earlier sample is ignored.
         """
         processes = {node.ephemeral_id: _counted(node) for node in earlier if node.search_total is not None}
         total = cls()
@@ -67,7 +68,10 @@ def _counted(node: NodeSeen) -> tuple[int, ...]:
 
 @dataclass(frozen=True, slots=True)
 class Point:
-    """The time up to `at`. `load`: since the point before, None if nobody has seen it. `bytes_moved`: so far."""
+    """A data point for the interval that ends at `at`.
+
+    `load` covers the time since the previous point, and is None if it was not measured. `bytes_moved` is cumulative.
+    """
 
     at: datetime
     load: Served | None
@@ -76,9 +80,10 @@ class Point:
 
 @dataclass(frozen=True, slots=True)
 class TimeSeries:
-    """`before`: the load before the first node began. `points`: at most one for each `step_s`.
+    """A task's load measurements, with at most one point per `step_s`. The step grows as the task runs longer.
 
-    A long task gets longer steps. `slowest` stays as it was measured: the point with the slowest searches.
+    `before` is the load before the first node started. `slowest` is the point with the highest search latency, and is
+    never downsampled.
     """
 
     before: Served | None = None
@@ -87,7 +92,7 @@ class TimeSeries:
     slowest: Point | None = None
 
     def with_point(self, point: Point) -> TimeSeries:
-        """Return the time series with a newer point."""
+        """Return a copy of the series with the point appended, downsampling if necessary."""
         step_s, points = self.step_s, _joined((*self.points, point), self.step_s)
         while len(points) > POINTS_MAX:
             step_s *= 2
@@ -97,14 +102,14 @@ class TimeSeries:
 
     @property
     def is_whole(self) -> bool:
-        """Return whether a server has watched all the time. A long step may hide a short gap."""
+        """Whether the load was measured without gaps. A long step may hide a short gap."""
         steps = (later.at - earlier.at for earlier, later in pairwise(self.points))
         seen = all(point.load is not None for point in self.points)
         return seen and all(step.total_seconds() <= GAP_STEPS * self.step_s for step in steps)
 
     @property
     def total(self) -> Served | None:
-        """Return the load of all points, None if nobody has seen any."""
+        """The total load of all points, or None if none was measured."""
         loads = [point.load for point in self.points if point.load is not None]
         return sum(loads, Served()) if loads else None
 
@@ -115,7 +120,7 @@ def _search_ms(point: Point | None) -> float:
 
 
 def _joined(points: Iterable[Point], step_s: float) -> tuple[Point, ...]:
-    """Join the points that lie in the same step."""
+    """Merge the points that fall into the same time bucket."""
     steps: dict[float, Point] = {}
     for point in points:
         step = point.at.timestamp() // step_s

@@ -1,4 +1,4 @@
-"""Upgrade paths: several upgrades one after the other, where no single one leads from what runs to what is wanted."""
+"""Upgrade paths: sequences of upgrades to a target that cannot be reached directly."""
 
 from __future__ import annotations
 
@@ -14,10 +14,9 @@ from shardlift.model.wait import Wait
 
 @dataclass(frozen=True, slots=True)
 class PlannedHop:
-    """One hop of a path that was found: from `engine` `version` to `image`.
+    """A planned upgrade within a path, from `engine` and `version` to `image`.
 
-    `rebuild` names the indices that the image does not open. They must be made again (reindexed) before this hop, on
-    `engine` `version`.
+    `rebuild` lists the indices that the image cannot open. They must be reindexed on the source version first.
     """
 
     engine: EngineKind
@@ -27,12 +26,15 @@ class PlannedHop:
 
     @property
     def source(self) -> str:
-        """`opensearch:1.3.20`."""
+        """The source release, such as `opensearch:1.3.20`."""
         return f"{self.engine}:{self.version}"
 
 
 class UpgradePathStatus(StrEnum):
-    """A path is RUNNING until its last hop has succeeded or somebody has given it up, also while it waits."""
+    """The status of an upgrade path.
+
+    It is RUNNING, even while waiting, until its last hop succeeds or it is aborted.
+    """
 
     RUNNING = "RUNNING"
     SUCCESS = "SUCCESS"
@@ -41,7 +43,7 @@ class UpgradePathStatus(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Hop:
-    """One hop as it is kept. `task_id` is None until it has begun."""
+    """A stored hop of an upgrade path. `task_id` is None until it starts."""
 
     image_id: str
     task_id: str | None = None
@@ -49,10 +51,11 @@ class Hop:
 
 @dataclass(frozen=True, slots=True)
 class UpgradePath:
-    """An UPGRADE job as clients see it: hops that become tasks, each once the one before it has succeeded.
+    """The client-facing view of an UPGRADE job. Each hop becomes a task after the previous one succeeds.
 
-    `waits`: why the next hop has not begun, or the present one has failed; None while a task runs. `reindex`: Shardlift
-    may rebuild indices between two hops. `snapshot`: it takes one before the first hop.
+    `waits`: why the next hop has not started, or why the current one failed. None while a task is running.
+    `reindex`: indices may be rebuilt between hops.
+    `snapshot`: a snapshot is taken before the first hop.
     """
 
     id: str
@@ -71,24 +74,24 @@ class UpgradePath:
 
     @property
     def look_at(self) -> datetime | None:
-        """When Shardlift tries the next hop again."""
+        """The time of the next attempt to start a hop."""
         return self.waits.until if self.waits else None
 
     @property
     def waiting_for(self) -> str | None:
-        """Return why the upgrade path waits, and the commands that can end the wait."""
+        """The reason why the upgrade path is waiting, with the commands that can end the wait."""
         return str(self.waits) if self.waits else None
 
     @property
     def begun(self) -> int:
-        """How many hops have a task."""
+        """The number of hops that have started."""
         return sum(hop.task_id is not None for hop in self.hops)
 
     @property
     def task_id(self) -> str | None:
-        """The newest task, None before the first one."""
+        """The ID of the most recent task, or None if none has started."""
         return self.hops[self.begun - 1].task_id if self.begun else None
 
     def number_of(self, task_id: str) -> int | None:
-        """Which hop the task is, from 1; None for a task that is none of them."""
+        """Return the task's 1-based hop number, or None if it is not part of this path."""
         return next((at for at, hop in enumerate(self.hops, 1) if hop.task_id == task_id), None)

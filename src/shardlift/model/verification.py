@@ -1,10 +1,10 @@
-"""Recorded results of repository verifications, and the snapshots that they discount.
+"""Recorded results of repository verifications, and the snapshots that they disqualify as backups.
 
-The engines report `SUCCESS` for a snapshot even if each node wrote its shards to a directory of its own. Their
-verification detects that, but it writes test files, so a check can only use the recorded result.
+The engines report `SUCCESS` for a snapshot even if each node wrote its shards to a separate, unshared directory.
+Verification detects that, but it writes test files, so a check can only use the recorded result.
 
-A repair does not complete the snapshots that were taken while the repository was broken, and nobody knows when it
-broke. So every snapshot since the last successful verification stays suspect. Snapshots are identified by UUID, because
+A repair does not fix the snapshots taken while the repository was broken, and it is unknown when it broke. Every
+snapshot since the last successful verification therefore stays suspect. Snapshots are identified by UUID, because
 Shardlift's clock and the cluster's clock can differ.
 """
 
@@ -20,10 +20,11 @@ from shardlift.text.readable import some
 
 @dataclass(frozen=True, slots=True)
 class Verifications:
-    """All results of one cluster. `results`: the latest for each repository name.
+    """The repository verification records of a cluster.
 
-    `verified`: for each repository name, the snapshots that its last successful verification covered. `suspect`: the
-    snapshots that may have been taken while their repository was broken.
+    `results`: the latest result, by repository name.
+    `verified`: the snapshots covered by the last successful verification, by repository name.
+    `suspect`: the snapshots that may have been taken while their repository was broken.
     """
 
     results: Mapping[str, VerificationResult] = field(default_factory=dict)
@@ -31,7 +32,10 @@ class Verifications:
     suspect: frozenset[str] = frozenset()
 
     def find_result(self, repository: str, location: str) -> VerificationResult | None:
-        """Return the latest result, unless the repository now points elsewhere. A rotation stays on its storage."""
+        """Return a repository's latest verification result, or None if there is none for its current location.
+
+        A repository rotated to a subdirectory keeps its result, because it uses the same storage.
+        """
         result = self.results.get(repository)
         if result and (location == result.location or location.startswith(f"{result.location}/{DIRECTORY_PREFIX}")):
             return result
@@ -40,7 +44,7 @@ class Verifications:
     def add_result(
         self, repository: str, result: VerificationResult, snapshots: Iterable[SnapshotSeen]
     ) -> Verifications:
-        """Return the records after a verification. `snapshots`: all that the repository had when it started."""
+        """Return a copy with a new verification result. `snapshots` are those that existed when it started."""
         previous = self.find_result(repository, result.location)
         failed_before = previous.failure if previous else ""
         if result.skipped:  # only a successful verification clears a failure
@@ -54,7 +58,7 @@ class Verifications:
         )
 
     def add_snapshot(self, repository: str, snapshot: SnapshotSeen) -> Verifications:
-        """Return the records with a snapshot that started immediately after the repository's latest verification."""
+        """Return a copy that records a snapshot started immediately after the repository's latest verification."""
         result, new = self.results[repository], frozenset({_identify(snapshot)})
         if result.failure:
             return replace(self, suspect=self.suspect | new)
@@ -83,10 +87,10 @@ NO_VERIFICATIONS = Verifications()
 
 
 def describe_unshared(nodes: Iterable[str]) -> str:
-    """Return the failure of a repository in which these nodes cannot see the master's files."""
+    """Return the error message for a repository where the given nodes cannot see the master's files."""
     return f"{some(sorted(nodes))} cannot read the test file of the elected master, so the storage may not be shared"
 
 
 def _identify(snapshot: SnapshotSeen) -> str:
-    """Simulated snapshots from earlier releases have no UUID."""
+    """Return a snapshot's UUID, or its name for simulated snapshots from earlier releases, which have none."""
     return snapshot.uuid or snapshot.name

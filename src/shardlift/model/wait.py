@@ -1,4 +1,4 @@
-"""Why a task or an upgrade path waits, and what a person can do about it."""
+"""The reasons why a task or upgrade path is waiting, and the actions available to the operator."""
 
 from __future__ import annotations
 
@@ -12,9 +12,11 @@ from shardlift.text.printed import command
 
 
 class WaitKind(StrEnum):
-    """What a wait is about. HOST: a person has to work on a host. PREPARE: hosts get ready, and no node has stopped.
+    """The reason why a task or upgrade path is waiting.
 
-    OTHER: something that needs no person, such as copies that move or a node that starts.
+    HOST: an operator must work on a host.
+    PREPARE: hosts are being prepared, and no node has stopped yet.
+    OTHER: anything that needs no operator, such as relocating shards or a starting node.
     """
 
     APPROVAL = "approval"
@@ -30,18 +32,18 @@ class WaitKind(StrEnum):
 
     @classmethod
     def _missing_(cls, value: object) -> WaitKind:
-        del value  # a newer release, which works beside this one, may know more kinds
+        del value  # a newer release running alongside this one may define more kinds
         return cls.OTHER
 
 
 FOR_PEOPLE = frozenset({WaitKind.APPROVAL, WaitKind.HOST, WaitKind.PAUSE, WaitKind.HOP_BLOCKED, WaitKind.HOP_FAILED})
-"""The waits that never end by themselves."""
+"""The kinds of waits that require operator action."""
 CAN_RETURN = "can_return"
-"""Key in the evidence of a wait for an approval: true if the canary has an old version, to which it may return."""
+"""The evidence key of an approval wait that is true if the canary can be reverted to its old version."""
 
 
 class WaitAction(StrEnum):
-    """What a person can do about a wait."""
+    """An action that an operator can take to end a wait."""
 
     APPROVE = "approve"
     REJECT = "reject"
@@ -75,9 +77,9 @@ _COMMANDS: Mapping[str, tuple[str, ...]] = {
 
 
 def commands_for(actions: Iterable[str], evidence: Mapping[str, object]) -> tuple[str, ...]:
-    """Return a command for each action of a wait, with the names from its evidence.
+    """Return the CLI command for each action, with arguments taken from the wait's evidence.
 
-    The result omits actions that only a newer server knows.
+    Unknown actions from a newer server are skipped.
     """
     known = (_COMMANDS[action] for action in actions if action in _COMMANDS)
     return tuple(command(template, *(evidence[key] for key in keys)) for template, *keys in known)
@@ -85,10 +87,10 @@ def commands_for(actions: Iterable[str], evidence: Mapping[str, object]) -> tupl
 
 @dataclass(frozen=True, slots=True)
 class Wait:
-    """One reason to wait. `reason` continues the sentence "It waits for ...".
+    """A condition that a task or upgrade path is waiting for. `reason` completes "Waiting for ...".
 
-    `evidence` is ready for JSON. It has the names that the actions need: `task_id`, or `cluster` and `image`.
-    `until`: when the wait ends by itself, or when Shardlift tries again. None if nobody knows.
+    `evidence` is JSON-serializable, and includes the arguments for the actions: `task_id`, or `cluster` and `image`.
+    `until` is when the wait expires or Shardlift retries, or None if unknown.
     """
 
     kind: WaitKind
@@ -102,13 +104,13 @@ class Wait:
 
     @property
     def commands(self) -> tuple[str, ...]:
-        """Return the commands that its evidence lists, followed by those for its actions."""
+        """The commands listed in the evidence, followed by those for the available actions."""
         own = found if isinstance(found := self.evidence.get("commands"), list) else []
         return tuple(dict.fromkeys((*own, *commands_for(self.actions, self.evidence))))
 
     @property
     def rules(self) -> tuple[str, ...]:
-        """Return the names of the rules that hold the task, each once."""
+        """The distinct names of the rules that are blocking the task."""
         findings = self.evidence.get("findings")
         return tuple(dict.fromkeys(str(one["rule"]) for one in findings)) if isinstance(findings, list) else ()
 
@@ -117,17 +119,17 @@ class Wait:
         return f"{self.reason}; you can run {commands}" if commands else self.reason
 
     def as_progress(self) -> dict[str, object]:
-        """Return the wait as the progress of a sub-step, without `until`."""
+        """Convert the wait to a sub-step's progress dictionary, omitting `until`."""
         return {**self.evidence, "waiting_for": self.reason, "kind": str(self.kind)}
 
     @classmethod
     def from_progress(cls, progress: Mapping[str, Any]) -> Self | None:
-        """Return what a sub-step with this progress waits for, None for nothing. Most progress has no `kind`."""
+        """Return the wait recorded in a sub-step's progress, or None. The `kind` key is usually absent."""
         evidence = dict(progress)
         reason, kind = evidence.pop("waiting_for", None), WaitKind(evidence.pop("kind", WaitKind.OTHER))
         return cls(kind, str(reason), evidence) if reason else None
 
 
 def paused(task_id: str) -> Wait:
-    """Return why a task waits that a person has paused."""
+    """Return the wait reason for a task paused by an operator."""
     return Wait(WaitKind.PAUSE, "an operator to resume it", {"task_id": task_id})

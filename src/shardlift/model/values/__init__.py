@@ -1,7 +1,7 @@
-"""Reads the values that people type. Command line, API, settings and page use the same parser for each kind.
+"""Parsers for user input, shared by the CLI, the API, the settings and the web UI.
 
-A parser accepts every spelling that can mean only one thing. It returns the value in one form, and reads that form too.
-It needs no more steps than the length of the text explains: any key can send 1 MiB.
+Each parser accepts any unambiguous spelling and returns a canonical form, which it also accepts as input. Parsing time
+must be proportional to the input length, because any API client can send 1 MiB.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from enum import StrEnum
 from typing import Self
 
-_SHORT_MAX = 256  # a window with all days in words and the longest zone has half of that
+_SHORT_MAX = 256  # about twice the length of a window with all days spelled out and the longest time zone
 _SHOWN = 20
 _SPACES = " \t\r\n\u00a0\u2009\u200b\u202f\u3000\ufeff"
 _QUOTES = "\"'`\u201c\u201d\u201e\u2018\u2019\u201a\u00ab\u00bb"
@@ -22,7 +22,7 @@ _DASH = re.compile(
 
 
 class WrongValueError(ValueError):
-    """Nobody can tell what the value means. `problem` names it and the cause, `remedy` says what to write instead."""
+    """A value is invalid or ambiguous. `problem` gives the value and the cause, and `remedy` suggests a correction."""
 
     def __init__(self, problem: str, remedy: str) -> None:
         super().__init__(f"{problem}; {remedy}")
@@ -31,12 +31,12 @@ class WrongValueError(ValueError):
 
 
 def tidy(value: object) -> str:
-    """Return the text without the spaces and quotes around it. People copy them from documents and shells."""
+    """Strip surrounding whitespace and quotes, which users often copy from documents and shells."""
     return str(value).strip(_SPACES + _QUOTES)
 
 
 def short(value: object) -> str:
-    """Return a value that is never long, such as a number or a window, as `tidy` does. Raises WrongValueError."""
+    """Strip a short value, such as a number or a window, like `tidy`. Raises WrongValueError if it is too long."""
     text = tidy(value)
     if len(text) > _SHORT_MAX:
         raise WrongValueError(
@@ -47,23 +47,23 @@ def short(value: object) -> str:
 
 
 def spelled(word: object) -> str:
-    """Return a word in one spelling, so that `In_Place`, `in-place` and `in_place` are the same choice."""
+    """Normalize case and separators, so that `In_Place`, `in-place` and `in_place` are equal."""
     return tidy(word).lower().replace("_", "-")
 
 
 def match_keyword(word: object, keywords: Iterable[str]) -> str:
-    """Return the keyword that the word spells, also without its separators: `inplace`. Otherwise return `spelled`."""
+    """Return the keyword that matches the input, ignoring case and separators, or else the normalized input."""
     typed = spelled(word)
     return next((one for one in keywords if spelled(one).replace("-", "") == re.sub("[- ]", "", typed)), typed)
 
 
 def dashed(value: object) -> str:
-    """Return a short text with single spaces, and `-` for all that stands between the ends of a range: `mon to fri`."""
+    """Collapse whitespace in a short value and replace range separators with `-`, as in `mon to fri`."""
     return _DASH.sub("-", " ".join(short(value).split()))
 
 
 class Choice(StrEnum):
-    """One of a few words, in any spelling."""
+    """A string enum whose lookup ignores case and separators."""
 
     @classmethod
     def _missing_(cls, value: object) -> Self | None:
@@ -71,7 +71,7 @@ class Choice(StrEnum):
 
 
 def listed(value: object) -> tuple[str, ...]:
-    """Return the parts of `a, b,c`, or of a list of such texts. Empty parts do not count."""
+    """Split a comma-separated string, or a list of such strings, into its non-empty items."""
     if isinstance(value, list | tuple):
         return tuple(part for one in value for part in listed(one))
     return tuple(part for one in str(value).split(",") if (part := tidy(one)))

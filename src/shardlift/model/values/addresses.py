@@ -1,4 +1,4 @@
-"""URLs of clusters and servers, sockets, and fingerprints of certificates."""
+"""Parsers for URLs, socket addresses and certificate fingerprints."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from shardlift.model.values import WrongValueError, listed, short, tidy
 _PREFIX = re.compile(r"(sha-?(?:1|256))?\s*(fingerprint)?\s*[=:]?\s*", re.IGNORECASE)
 _SHA256, _SHA1 = 64, 40  # hex digits
 _BETWEEN = re.compile(r"[\s;]+")
-# What people copy from a manual. Other paths may belong to a proxy, also those with an underscore, such as /_es.
+# API endpoints that users copy from documentation. Any other path may be a proxy prefix, even one such as /_es.
 _CALL = re.compile(
     r"/_(?:alias(?:es)?|all|analyze|bulk|cat|ccr|cluster|component_template|count|data_stream|field_caps|flush|ilm"
     r"|health_report|index_template|ingest|license|list|mappings?|migration|ml|msearch|nodes|opendistro|plugins"
@@ -23,23 +23,23 @@ _HOST = re.compile(r"[\w.:%-]+")
 
 
 def cluster_urls(value: object) -> tuple[str, ...]:
-    """Return the URLs of a list, or of a text with commas, semicolons or spaces between. Raises WrongValueError."""
+    """Parse URLs from a list, or a string separated by commas, semicolons or spaces. Raises WrongValueError."""
     return tuple(dict.fromkeys(cluster_url(word) for part in listed(value) for word in _BETWEEN.split(part) if word))
 
 
 def cluster_url(text: str) -> str:
-    """Return the URL of a REST API, without the call that a copied URL has: `/_cluster/health?pretty`.
+    """Return the base URL of a REST API, removing any endpoint such as `/_cluster/health?pretty`.
 
-    The path of a proxy stays. Raises WrongValueError.
+    A proxy's path prefix is kept. Raises WrongValueError.
     """
     parts = urlsplit(web_url(text))
     return f"{parts.scheme}://{parts.netloc}{_CALL.split(parts.path)[0].rstrip('/')}"
 
 
 def web_url(text: str) -> str:
-    """Return an HTTP URL with its scheme in lower case, and without a slash at its end. Raises WrongValueError.
+    """Validate an HTTP URL, lowercase its scheme and remove trailing slashes.
 
-    The error does not show a URL with a login.
+    Raises WrongValueError, whose message omits the URL if it contains credentials.
     """
     url = tidy(text)
     shown, example = ("this URL", "https://node-1:9200") if "@" in url else (repr(url), f"https://{url}")
@@ -52,7 +52,7 @@ def web_url(text: str) -> str:
     try:
         parts = urlsplit(url)
         usable = parts.scheme in {"http", "https"} and _HOST.fullmatch(parts.hostname or "") and parts.port != 0
-    except ValueError:  # the port is no number, or the address no IPv6 address
+    except ValueError:  # invalid port or IPv6 address
         usable = False
     if not usable:
         raise WrongValueError(f"{shown} is not a URL", "write it as https://node-1:9200")
@@ -60,7 +60,7 @@ def web_url(text: str) -> str:
 
 
 def address(url: str) -> str:
-    """Return where a URL leads, for an error: `node-1:443`. It has the port also if the URL has none, and no login."""
+    """Return a URL's `host:port` for error messages, with the default port if needed and without credentials."""
     try:
         parts = urlsplit(url)
         host, port = parts.hostname or "", parts.port or _PORTS.get(parts.scheme)
@@ -74,13 +74,13 @@ def build_url(host: str, port: int, *, tls: bool = False) -> str:
 
 
 def with_port(url: str) -> str:
-    """Return the URL with the port that it leads to, and without a login."""
+    """Return the URL with an explicit port and without credentials."""
     place = address(url)
     return urlsplit(url)._replace(netloc=place).geturl()
 
 
 def socket_address(text: str) -> str:
-    """Return a path or HOST:PORT, without the prefix of HAProxy, Docker or socat: `ipv4@`, `unix://`, `unix:`."""
+    """Return a socket path or HOST:PORT, removing HAProxy, Docker or socat prefixes (`ipv4@`, `unix://`, `unix:`)."""
     plain = tidy(text)
     return plain[found.end() :] if (found := _FAMILY.match(plain)) else plain
 

@@ -1,4 +1,4 @@
-"""Days of the week: `Fri, Sat`, `Mon..Fri`, `weekdays`, `daily except sunday`."""
+"""Parser for days of the week, such as `Fri, Sat`, `Mon..Fri`, `weekdays` or `daily except sunday`."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _FOREIGN = {
     )
     for day, word in enumerate(words.split())
 }
-# These add nothing to days that have names: `friday night`, `daily mon-fri`.
+# These words are ignored when specific days are given, as in `friday night` or `daily mon-fri`.
 _ANY = frozenset({"daily", "day", "days", "everyday", "nightly", "night", "nights", "always", "täglich", "*"})
 _GROUPS = {
     **dict.fromkeys(("weekday", "weekdays", "workday", "workdays"), frozenset(range(5))),
@@ -31,7 +31,7 @@ _EXCEPT = re.compile(r"\b(?:except|but not)\b")
 
 
 def days(text: str) -> frozenset[int]:
-    """Return the days of `Fri, Sat`, `fri-mon` or `weekdays`; every day for an empty text. Raises WrongValueError."""
+    """Parse days such as `Fri, Sat`, `fri-mon` or `weekdays`. Empty text means every day. Raises WrongValueError."""
     taken, *left_out = _EXCEPT.split(_WEEKDAYS.sub("weekdays", dashed(text).lower()), maxsplit=1)
     found = _named(taken).difference(*map(_named, left_out))
     if not found:
@@ -42,7 +42,7 @@ def days(text: str) -> frozenset[int]:
 
 
 def is_of_days(word: str) -> bool:
-    """Return whether a word belongs to a text about days, and not to a time zone behind it."""
+    """Return whether a word is part of a list of days, rather than of the time zone that follows it."""
     first = next(filter(None, _FILLER.split(dashed(word).lower())), "").partition("-")[0]
     return first in {"", "except", *_ANY, *_GROUPS} or _day(first) is not None
 
@@ -53,7 +53,7 @@ def _named(text: str) -> frozenset[int]:
 
 
 def _range(part: str) -> frozenset[int]:
-    """Return the days of `fri`, or of `fri-mon`, which goes over the end of the week."""
+    """Parse a single day or a range, which may wrap around the end of the week, as in `fri-mon`."""
     named = []
     for name in part.split("-"):
         if (day := _day(name)) is None:
@@ -62,7 +62,7 @@ def _range(part: str) -> frozenset[int]:
             )
         named.append(day)
     found = frozenset((named[0] + step) % len(DAYS) for step in range((named[-1] - named[0]) % len(DAYS) + 1))
-    if named[2:] and found != {*named}:  # `fri-sat-sun` has only one meaning
+    if named[2:] and found != {*named}:  # `fri-sat-sun` is unambiguous
         words = [DAYS[day][:3] for day in named]
         raise WrongValueError(
             f"{part!r} could mean a list of days or a range", f"write {','.join(words)} or {words[0]}-{words[-1]}"

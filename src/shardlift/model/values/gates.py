@@ -1,4 +1,4 @@
-"""Gates, as people write them: `heap_percent=85`, `Heap-Percent: 85 %, search_latency <= 0.2s`."""
+"""Parsers for gate limits, such as `heap_percent=85` or `Heap-Percent: 85 %, search_latency <= 0.2s`."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ _NAMED = re.compile(r"(?:^|[ ,;])([a-z][\w-]{0,40}) ?(?:<=|==|[=:\u2264])", re.I
 
 
 def gate_name(typed: str) -> str:
-    """Return the name of a gate in any spelling, also without its unit. An unknown one stays as it is."""
+    """Return the canonical name of a gate, with or without its unit suffix. Unknown names are returned unchanged."""
     return _BY_SPELLING.get(match_keyword(typed, _BY_SPELLING), typed)
 
 
 def gate_pairs(text: str) -> list[tuple[str, str]]:
-    """Return name and value of each gate. A comma in `85,5` separates none. Raises WrongValueError."""
+    """Split text into (gate name, value) pairs, allowing decimal commas as in `85,5`. Raises WrongValueError."""
     before, *parts = _NAMED.split(" ".join(short(text).split()))
     if before or not parts:
         raise WrongValueError(f"{short(text)!r} is not NAME=VALUE", "write it as search_latency_ms=200")
@@ -30,7 +30,7 @@ def gate_pairs(text: str) -> list[tuple[str, str]]:
 
 
 def gate_limit(name: str, value: object) -> float:
-    """Return a limit in the unit that its name has. Raises WrongValueError."""
+    """Parse a gate's limit in the unit given by the suffix of its name. Raises WrongValueError."""
     if name.endswith("_percent"):
         return percent(value)
     return duration(value, name.rpartition("_")[2]) if name.endswith(("_ms", "_s")) else number(value)

@@ -1,6 +1,6 @@
-"""Names that others choose: of clusters, nodes, zones, indices and snapshots. They match exactly.
+"""Matching of user-defined names of clusters, nodes, zones, indices and snapshots.
 
-A near one is never taken, because it may be another cluster or node. An error only suggests it.
+Names must match exactly. A similar name is only suggested in the error, because it may be a different cluster or node.
 """
 
 from __future__ import annotations
@@ -12,17 +12,17 @@ from collections.abc import Sequence
 from shardlift.model.values import spelled
 
 _NEAR_MAX = 3
-_NAME_MAX = 255  # as for an index
+_NAME_MAX = 255  # the maximum length of an index name
 _PART_MIN = 2
 _RATIO_MIN = 0.7
 _COMPARED_MAX = 5000
 
 
 def near(typed: str, names: Sequence[str]) -> list[str]:
-    """Return up to three of the names that a person may have meant, the most likely first.
+    """Return up to three names that the user may have meant, most likely first.
 
-    These are the names in another spelling; else those that have the text as whole words, or begin with it; else those
-    that a slip of the finger explains.
+    In order of preference: names that differ only in case or separators, names that start with the input or contain it
+    as whole words, and likely typos.
     """
     word = spelled(typed)
     if not word or len(word) > _NAME_MAX:
@@ -39,13 +39,13 @@ def near(typed: str, names: Sequence[str]) -> list[str]:
 
 
 def did_you_mean(typed: str, names: Sequence[str]) -> str:
-    """Return `did you mean books? ` to begin a remedy with, or an empty text if no name is near."""
+    """Return a remedy prefix such as `did you mean books? `, or an empty string if no name is similar."""
     found = near(typed, names)
     return f"did you mean {' or '.join(found)}? " if found else ""
 
 
 def fits(name: str, pattern: str) -> bool:
-    """Return whether the name fits a pattern in which `*` stands for any text, as in the engines' node filters."""
+    """Return whether a name matches a pattern with `*` wildcards, as in the engines' node filters."""
     first, *parts = pattern.split("*")
     if not parts or len(name) < len(first) + len(parts[-1]):
         return name == pattern

@@ -1,4 +1,4 @@
-"""Numbers with their units: `50,5`, `85%`, `500Mi`, `1h 30min`, `PT15M`, `30/min`."""
+"""Parsers for numbers with units, such as `50,5`, `85%`, `500Mi`, `1h 30min`, `PT15M` or `30/min`."""
 
 from __future__ import annotations
 
@@ -55,7 +55,10 @@ _SECONDS = {
 
 
 def number(value: object) -> float:
-    """Return a number: `50,5`, `10 000`, `1,000,000`. Raises WrongValueError, also for `1,500`."""
+    """Parse a number such as `50,5`, `10 000` or `1,000,000`.
+
+    Raises WrongValueError if it is invalid or ambiguous, like `1,500`.
+    """
     text = " ".join(short(value).split())
     if _TWO_MEANINGS.fullmatch(text):
         raise WrongValueError(
@@ -76,29 +79,32 @@ def number(value: object) -> float:
 
 
 def percent(value: object) -> float:
-    """Return a percentage: `85`, `85%`, `85 percent`. Raises WrongValueError, also for `0.85` without a sign."""
+    """Parse a percentage such as `85`, `85%` or `85 percent`.
+
+    Raises WrongValueError if it is invalid or ambiguous, like `0.85` without a percent sign.
+    """
     text = short(value).lower()
     digits = _PERCENT.sub("", text, count=1)
     found = number(digits)
-    if digits == text and 1 <= found * 100 < 100:  # noqa: PLR2004  (a share, as the engines' settings take it)
+    if digits == text and 1 <= found * 100 < 100:  # noqa: PLR2004  (looks like a ratio, as in engine settings)
         raise WrongValueError(
             f"{text} is less than one percent: did you mean {found * 100:g}?", f"write {found * 100:g}, or {text}%"
         )
-    if not 0 <= found <= 100:  # noqa: PLR2004  (that is what a percentage is)
+    if not 0 <= found <= 100:  # noqa: PLR2004  (the range of a percentage)
         raise WrongValueError(f"{tidy(value)} is not a percentage", "write a number from 0 to 100, such as 85%")
     return found
 
 
 def rate(value: object) -> float:
-    """Return how often something happens in a second: `5`, `5/s`, `30r/m`, `30 per minute`. Raises WrongValueError."""
+    """Convert a rate such as `5`, `5/s`, `30r/m` or `30 per minute` to events per second. Raises WrongValueError."""
     found = _RATE.fullmatch(_words(value))
     return number(found[1]) / _SECONDS[found[2]] if found and found[2] in _SECONDS else number(value)
 
 
 def size(value: object, unit: str = "b") -> int:
-    """Return a size in `unit`, rounded down. A number without a unit is in `unit`. All units are powers of 1024.
+    """Parse a size and convert it to `unit`, rounding down.
 
-    Raises WrongValueError.
+    A bare number is already in `unit`. All units are powers of 1024. Raises WrongValueError.
     """
     found = _sum(_words(value), _BYTES, unit)
     if found is None:
@@ -107,7 +113,7 @@ def size(value: object, unit: str = "b") -> int:
 
 
 def duration(value: object, unit: str = "s") -> float:
-    """Return a time span in `unit`. A number without a unit is in `unit`. Raises WrongValueError."""
+    """Parse a duration and convert it to `unit`, which also applies to a bare number. Raises WrongValueError."""
     text = _words(value)
     if (iso := _ISO.fullmatch(text)) and any(iso.groups()):
         counts = zip(iso.groups(), _ISO_UNITS, strict=True)
@@ -116,7 +122,7 @@ def duration(value: object, unit: str = "s") -> float:
         if not watch[3]:
             raise _two(value, f"{int(watch[1])}h{watch[2]}m", f"{int(watch[1])}m{watch[2]}s")
         text = "{}h{}m{}s".format(*watch.groups())
-    if bare := _BARE_END.fullmatch(text):  # systemd reads seconds
+    if bare := _BARE_END.fullmatch(text):  # systemd treats the trailing number as seconds
         raise _two(value, f"{bare[1]}h{bare[2]}m", f"{bare[1]}h{bare[2]}s")
     found = _sum(text, _SECONDS, unit)
     if found is None:
@@ -125,16 +131,16 @@ def duration(value: object, unit: str = "s") -> float:
 
 
 def lifetime(value: object, unit: str = "s") -> float:
-    """Return for how long something is kept, as `duration` does. Here `6M` may be months, as it is for systemd."""
+    """Parse a retention period like `duration`, but reject `6M` as ambiguous, because systemd reads it as months."""
     if found := re.fullmatch(r"([\d.,]+) ?M", short(value)):
         raise _two(value, f"{found[1]}min", f"{found[1]}months")
     return duration(value, unit)
 
 
 def whole_days(value: object) -> int:
-    """Return a lifetime in days. Months and years are rounded up. Raises WrongValueError."""
+    """Parse a retention period in whole days. Months and years are rounded up. Raises WrongValueError."""
     days = duration(value, "d")
-    if days != int(days):  # `1440M` is a day: nobody means 120 years
+    if days != int(days):  # accept `1440M` as one day, because 120 years is implausible
         days = lifetime(value, "d")
     if days != int(days) and not re.search(r"mo|(?<!a)y|^p\d{1,9}m", _words(value)):
         raise WrongValueError(f"{tidy(value)!r} is not a whole number of days", "write it as 30 or 30d")
@@ -150,7 +156,7 @@ def _words(value: object) -> str:
 
 
 def _sum(text: str, units: Mapping[str, float], unit: str) -> float | None:
-    """Add up the parts of a text such as `1h 30m`. None if it has something else."""
+    """Sum the parts of a value such as `1h 30m`, or return None if any part is not recognized."""
     if _PLAIN.fullmatch(text):
         return number(text)
     parts = _PART.findall(text)

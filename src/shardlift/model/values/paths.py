@@ -1,4 +1,4 @@
-"""Paths from variables. A shell expands `~` there, but settings files and containers do not."""
+"""Expansion of paths in environment variables. A shell expands `~`, but settings files and containers do not."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from shardlift.model.values import tidy
 
 
 def expanded(text: str) -> str:
-    """Return the path with the user's folder for `~`, and without quotes around it."""
+    """Strip surrounding quotes from a path, and expand `~` to the user's home directory."""
     path = tidy(text)
     try:
         return str(Path(path).expanduser()) if path.startswith("~") else path

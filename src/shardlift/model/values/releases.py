@@ -1,4 +1,4 @@
-"""Releases of engines, as people write them: `OpenSearch 3.4.0`, `v3.4`, `3.x`, `latest`, and as apt and Docker do."""
+"""Parser for engine releases, such as `OpenSearch 3.4.0`, `v3.4`, `3.x`, `latest`, and apt or Docker names."""
 
 from __future__ import annotations
 
@@ -31,10 +31,10 @@ _RELEASE = re.compile(
 
 
 def release(text: str, engine: str = "") -> str:
-    """Return a release as `engine:version`, and any other text, such as the id of an image, as it is.
+    """Normalize a release to `engine:version`. Other text, such as an image ID, is returned unchanged.
 
-    The version may be short, or `latest`. An engine alone is no release: a script's variable may have been empty.
-    `engine`: that of the cluster, for a version alone. Without it, a version alone stays alone.
+    The version may be partial or `latest`. An engine name alone is not a release, because it may result from an empty
+    script variable. A bare version is prefixed with `engine`, the cluster's engine, if that is given.
     """
     plain = tidy(text)
     found = _RELEASE.fullmatch(" ".join(plain.split())) if len(plain) <= _LENGTH_MAX else None
@@ -47,16 +47,16 @@ def release(text: str, engine: str = "") -> str:
 
 
 def means(wanted: str, reference: str) -> bool:
-    """Return whether an `engine:version` is among those that a result of `release` can mean: `3.4`, `opensearch:3`."""
+    """Return whether an `engine:version` matches a normalized, possibly partial release: `3.4`, `opensearch:3`."""
     engine, _, version = wanted.rpartition(":")
     has_engine, _, has_version = reference.partition(":")
     return engine in {"", has_engine} and (version == LATEST or f"{has_version}.".startswith(f"{version}."))
 
 
 def similar(ref: str, references: Sequence[str]) -> list[str]:
-    """Return the references that a person may have meant, of these that begin with the oldest.
+    """Return the releases that the user may have meant. `references` must be sorted oldest first.
 
-    They are those of the same version, else the newest of the same major version or engine, else of a similar name.
+    In order of preference: the same version, the newest of the same major version or engine, and similar names.
     """
     engine, _, version = ref.rpartition(":")
     for wanted in (version, f"{engine}:{version.partition('.')[0]}", f"{engine or ref}:{LATEST}"):

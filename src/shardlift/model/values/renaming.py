@@ -1,7 +1,7 @@
-"""New names for restored indices.
+"""Renaming of restored indices.
 
-The engines rename by a regular expression of Java. Shardlift must know each new name before, so it takes only texts
-with at most one group that matches anything.
+The engines rename with a Java regular expression. Shardlift must know the new names in advance, so it only accepts
+literal text with at most one wildcard group.
 """
 
 from __future__ import annotations
@@ -18,9 +18,9 @@ _GROUPS = ("(.+)", "(.*)")
 
 @dataclass(frozen=True, slots=True)
 class Renaming:
-    """Replaces `before`, `group` and `after` by `replacement`, in which `$1` is what the group has matched.
+    """A rule that replaces `before` + `group` + `after` with `replacement`, where `$1` is the group's match.
 
-    `at_start`, `at_end`: the match must be there. Without a replacement, all names stay.
+    `at_start` and `at_end` anchor the match. An empty replacement leaves all names unchanged.
     """
 
     before: str = ""
@@ -32,7 +32,7 @@ class Renaming:
 
     @classmethod
     def of_template(cls, text: str) -> Renaming:
-        """Read `restored-*`, where the star is the old name. Raises WrongValueError."""
+        """Parse a template such as `restored-*`, where `*` is the original name. Raises WrongValueError."""
         if not text:
             return cls()
         if len(text) > _LENGTH_MAX or not _is_text(text.replace("*", "")):
@@ -43,7 +43,10 @@ class Renaming:
 
     @classmethod
     def of_java(cls, pattern: str, replacement: str) -> Renaming:
-        """Read a pattern such as `logs-(.+)`, and `old-$1`. A dot is only a dot. Raises WrongValueError."""
+        """Parse a pattern such as `logs-(.+)` and a replacement such as `old-$1`.
+
+        Dots outside the group are literal. Raises WrongValueError.
+        """
         if not pattern and not replacement:
             return cls()
         inner = pattern.removeprefix("^").removesuffix("$").replace("\\.", ".")
@@ -54,17 +57,17 @@ class Renaming:
                 "Shardlift cannot predict the resulting names, so it could overwrite an index",
                 "specify a pattern with at most one (.+), such as logs-(.+), and a replacement such as old-$1",
             )
-        at_start = pattern.startswith("^") or not before  # else Java would match (.*) once more, at the end
+        at_start = pattern.startswith("^") or not before  # otherwise Java would match (.*) again at the end
         return cls(before, group, after, replacement, at_start, pattern.endswith("$"))
 
     @property
     def pattern(self) -> str:
-        """The regular expression with which Java finds the same names as `apply`."""
+        """The Java regular expression that matches the same names as `apply`."""
         before, after = (text.replace(".", "\\.") for text in (self.before, self.after))
         return f"{'^' * self.at_start}{before}{self.group}{after}{'$' * self.at_end}"
 
     def apply(self, name: str) -> str:
-        """Return the new name. One that does not match stays."""
+        """Return the new index name, or the original name if it does not match."""
         if not self.replacement:
             return name
         if not (self.group or self.at_start or self.at_end):

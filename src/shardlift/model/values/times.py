@@ -1,4 +1,7 @@
-"""Hours of the week: `Fri, Sat 10pm-4am europe/berlin`, `22h30-4h`, `Sat 22:00 - Mon 06:00`, `T22:00Z/PT6H`."""
+"""Parser for weekly time ranges.
+
+Examples: `Fri, Sat 10pm-4am europe/berlin`, `22h30-4h`, `Sat 22:00 - Mon 06:00`, `T22:00Z/PT6H`.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +25,7 @@ _TIME = (
     r"(?: ?(?:([ap])\.? ?m\.?|(h|u|hrs)|uhr|uur|o'clock))?)"
 )
 _ONE_TIME = re.compile(_TIME, re.IGNORECASE | re.ASCII)
-# As text, because it is slow to compile, and each command imports this file.
+# Not precompiled, because compiling is slow and every command imports this module.
 _TIMES = (
     rf"(?<![\w:.-])(?P<begin>{_TIME})(?: ?(?P<zone>z|[a-z]{{3,4}}|\+\d\d:?\d\d))?"
     rf"(?:(?:-(?:(?P<day>[^\d ,-]{{2,10}}),? )?|(?<=:\d\d)\.\.| ?/ ?(?=t?\d\d:))(?P<end>{_TIME})(?=z\b|[^\w:.]|\.?$)"
@@ -31,9 +34,9 @@ _TIMES = (
 _REWRITTEN = (
     (re.compile(r"\b(?:all|whole) day\b", re.IGNORECASE), "00:00-24:00"),
     (re.compile(r"\bbetween (.{1,20}) and ", re.IGNORECASE), r"\1-"),
-    (re.compile(r"(?<=[a-z]{3}):(?=\d\d:)", re.IGNORECASE), " "),  # sat:22:00-sun:04:00, as AWS has it
+    (re.compile(r"(?<=[a-z]{3}):(?=\d\d:)", re.IGNORECASE), " "),  # the AWS format, sat:22:00-sun:04:00
 )
-_EVERY_DATE = "*-*-*"  # of systemd
+_EVERY_DATE = "*-*-*"  # systemd calendar syntax
 _DATE = re.compile(r"\b20\d\d-[01]\d-[0-3]\d(?![\d:])|\b\d{1,2}[./]\d{1,2}[./]\d{4}\b")
 _CRON = re.compile(r"([\d*,/-]+) ([\d*,/-]+) ([\d*?,/-]+) ([\w*,/-]+) ([\w*?,/-]+)(?: (\S+))?")
 _CRON_HOURS = re.compile(r"(\d{1,2})(?:-(\d{1,2}))?")
@@ -41,7 +44,7 @@ _CRON_HOURS = re.compile(r"(\d{1,2})(?:-(\d{1,2}))?")
 
 @dataclass(frozen=True, slots=True)
 class Hours:
-    """Hours of the week: on `days` (0 is Monday), in minutes of the day. `zone` is empty if the text names none."""
+    """A weekly time range on `days` (0 is Monday), in minutes since midnight. The time zone is empty if not given."""
 
     days: frozenset[int]
     begin_min: int
@@ -55,12 +58,16 @@ class Hours:
 
 @dataclass(frozen=True, slots=True)
 class _Time:
-    """`sure`: it shows by itself which half of the day it is in. `by_24`: it shows that for the other time too."""
+    """A parsed time of day.
+
+    `sure`: it is unambiguously AM or PM.
+    `by_24`: it uses the 24-hour clock, which also disambiguates the other end of the range.
+    """
 
     minute: int
     sure: bool = True
     by_24: bool = False
-    whole: bool = False  # as 10:00
+    whole: bool = False  # written in full, like 10:00
 
     @property
     def meanings(self) -> tuple[int, ...]:
@@ -68,9 +75,9 @@ class _Time:
 
 
 def hours(text: str) -> tuple[Hours, ...]:
-    """Return the hours of a text: days (else every day), times, and a time zone. Raises WrongValueError.
+    """Parse days (every day by default), times and a time zone into weekly ranges. Raises WrongValueError.
 
-    There are several if semicolons separate them, or if they last longer than a day.
+    The result has several ranges if they are separated by semicolons, or if a range is longer than a day.
     """
     parts = short(text).split(";")
     several = all(re.search(r"\d|all day", part) for part in parts)
@@ -111,7 +118,10 @@ def _hours(text: str) -> tuple[Hours, ...]:
 
 
 def _from_cron(text: str) -> str:
-    """Return the hours in which a line of cron matches each minute: `* 1-4 * * 1-5`. Other texts stay."""
+    """Convert a cron expression that matches whole hours, such as `* 1-4 * * 1-5`, to a time range.
+
+    Text that is not a cron expression is returned unchanged.
+    """
     found = _CRON.fullmatch(text)
     if found is None or not {"*", "?"} & {*found.groups()}:
         return text
@@ -153,7 +163,7 @@ def _until_day(text: str, typed: Hours, last: frozenset[int]) -> tuple[Hours, ..
 
 
 def _lasting(on: frozenset[int], begin: int, length_min: int, zone: str) -> tuple[Hours, ...]:
-    """Return one window for up to 24 hours. Longer ones are the first day, the whole days, and the last day."""
+    """Split a range longer than 24 hours into its first day, full days and last day. Shorter ranges stay intact."""
     ahead, end = divmod(begin + length_min, DAY_MIN)
     if length_min <= DAY_MIN:
         return (Hours(on, begin, end or DAY_MIN, zone),)
@@ -174,10 +184,10 @@ def _clock(minute: int) -> str:
 
 
 def _times(first: str, last: str) -> tuple[int, int]:
-    """Return begin and end in minutes of the day.
+    """Return the start and end of a range in minutes since midnight.
 
-    `1-5` can be a night or an afternoon. Only `am`, `pm`, a leading zero, an hour above twelve or a form that only the
-    clock of 24 hours has shows what it is.
+    A range such as `1-5` is ambiguous. It needs `am`, `pm`, a leading zero, an hour above 12, or a notation specific to
+    the 24-hour clock.
     """
     begin, end = _time(first, midnight=0), _time(last, midnight=DAY_MIN)
     if (begin.sure and end.sure) or begin.by_24 or end.by_24 or (begin.whole and end.whole):

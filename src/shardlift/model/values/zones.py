@@ -1,4 +1,4 @@
-"""Time zones: `Europe/Berlin`, `berlin`, `UTC`, `GMT+2`, `+0200`."""
+"""Parser for time zones, such as `Europe/Berlin`, `berlin`, `UTC`, `GMT+2` or `+0200`."""
 
 from __future__ import annotations
 
@@ -11,7 +11,8 @@ from shardlift.model.values import WrongValueError, short, tidy
 
 _EAST_MAX_H, _WEST_MAX_H = 14, 12
 _OFFSET = re.compile(r"(?:UTC|GMT|Z)?(?:([+-])(\d{1,2})(?::?([0-5]\d))?)?", re.IGNORECASE | re.ASCII)
-# An abbreviation names half of a year, or is used in several countries. CET, EET, WET, EST and MST are zones.
+# An abbreviation may cover only half of the year, or be used in several countries. CET, EET, WET, EST and MST are IANA
+# zones.
 _ABBREVIATIONS = {
     **dict.fromkeys(("cest", "mesz"), ("Europe/Berlin", "+02:00")),
     "mez": ("Europe/Berlin", "+01:00"),
@@ -35,7 +36,7 @@ _ABBREVIATIONS = {
 
 
 def zone(name: str) -> tzinfo:
-    """Return the time zone of a name, a city or an offset. Raises WrongValueError."""
+    """Parse a time zone from a name, city or UTC offset. Raises WrongValueError."""
     word = re.sub(r"(?:(?<!\s)\s+)?([+/-])\s*", r"\1", short(name)).replace(" ", "_")
     offset = _OFFSET.fullmatch(word)
     if word and offset is not None:
@@ -44,7 +45,7 @@ def zone(name: str) -> tzinfo:
             return timezone(-ahead if offset[1] == "-" else ahead) if ahead else UTC
     try:
         return ZoneInfo(word)
-    except (OSError, ValueError, LookupError):  # an unknown name, a folder's name, or one that leads out of the folder
+    except (OSError, ValueError, LookupError):  # an unknown name, a directory, or a path outside the database
         known = _ABBREVIATIONS.get(word.lower()) or _zones().get(word.lower().replace("-", "_"), ())
     if not known:
         raise WrongValueError(f"{tidy(name)!r} is not a time zone", "write Europe/Berlin or +02:00")
@@ -54,19 +55,19 @@ def zone(name: str) -> tzinfo:
 
 
 def zone_name(name: str) -> str:
-    """Return the name in the one form that `Window` keeps: `Europe/Berlin`, `UTC` or `+02:00`."""
+    """Return the canonical time zone name that `Window` stores, such as `Europe/Berlin`, `UTC` or `+02:00`."""
     found = zone(name)
     return found.key if isinstance(found, ZoneInfo) else str(found).removeprefix("UTC") or "UTC"
 
 
 def _clocks(here: tzinfo) -> tuple[timedelta | None, ...]:
-    """Return the offsets of a year. Asia/Istanbul and Europe/Istanbul are two names for the same ones."""
+    """Return a zone's UTC offsets over a year, to detect aliases such as Asia/Istanbul and Europe/Istanbul."""
     return tuple(datetime(2025, month, day, tzinfo=here).utcoffset() for month in range(1, 13) for day in (1, 15))
 
 
 @cache
 def _zones() -> dict[str, tuple[str, ...]]:
-    """Return the names of all time zones, by the whole name in lower case, and by that of the city."""
+    """Return all time zone names, keyed by lowercase full name and by city."""
     found: dict[str, tuple[str, ...]] = {}
     names = {name: name.lower().replace("-", "_") for name in sorted(available_timezones())}
     for name, word in names.items():
