@@ -1,1 +1,1 @@
-"""The machines: how Shardlift installs, configures and runs engines on them."""
+"""Drivers that install, configure and run engines on hosts."""

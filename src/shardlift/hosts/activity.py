@@ -1,4 +1,4 @@
-"""Reports what each host does during a long request, such as a download, so that the operator sees progress."""
+"""Per-host progress reporting for long requests, such as a download."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 
 @dataclass(slots=True)
 class Activity:
-    """One piece of work on the host of a node, such as `rehearses the start`."""
+    """An operation on a node's host, such as a rehearsal."""
 
     node: str
     what: str
@@ -31,7 +31,7 @@ _recorded: ContextVar[list[Activity] | None] = ContextVar("activities", default=
 
 
 class Activities:
-    """The work on hosts for the requests that this process is answering, by cluster."""
+    """The host activities of the requests that this process is handling, by cluster."""
 
     def __init__(self) -> None:
         self._of_cluster: dict[str, list[Activity]] = {}
@@ -41,7 +41,7 @@ class Activities:
 
     @contextmanager
     def recording(self, cluster_id: str) -> Iterator[None]:
-        """Collect what the body says with `doing`. It stays until the body ends."""
+        """Collect the activities that the block reports with `doing`. They are discarded when it exits."""
         mine: list[Activity] = []
         self._of_cluster.setdefault(cluster_id, mine)
         token = _recorded.set(mine)
@@ -55,7 +55,10 @@ class Activities:
 
 @contextmanager
 def doing(node: str, what: str) -> Iterator[Activity]:
-    """Say what the host of the node does while the body runs. Without a request that records it, nothing happens."""
+    """Report an activity on the node's host for the duration of the block.
+
+    Has no effect unless the current request is recording activities.
+    """
     activity = Activity(node, what)
     if (recorded := _recorded.get()) is not None:
         recorded.append(activity)

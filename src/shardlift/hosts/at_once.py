@@ -1,4 +1,4 @@
-"""Runs the same work on many hosts, with a limit on how many work at once."""
+"""Parallel execution of an operation on many hosts, with a concurrency limit."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
@@ -11,7 +11,7 @@ _HOSTS_AT_ONCE = 20
 
 
 async def on_each(parts: Iterable[P], work: Callable[[P], Awaitable[T]]) -> list[T]:
-    """Return the results in the order of the parts."""
+    """Run an operation on all items with limited concurrency, and return the results in input order."""
     free = asyncio.Semaphore(_HOSTS_AT_ONCE)
 
     async def on(part: P) -> T:

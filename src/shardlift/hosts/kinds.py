@@ -1,4 +1,4 @@
-"""The kinds of clusters, by the name of their driver. Other code reads what holds for a kind, and not its name."""
+"""Cluster types by driver name. Other code should test a type's properties instead of its name."""
 
 from dataclasses import dataclass
 
@@ -9,12 +9,15 @@ from shardlift.model.cluster import COMPOSE, COMPOSE_SSH, HERE
 
 @dataclass(frozen=True, slots=True)
 class Kind:
-    """What is true of each cluster of one kind, without asking its hosts.
+    """The static properties of a cluster type.
 
-    `created`: Shardlift creates and deletes such clusters, with up to `nodes_max` nodes. It only adopts all others.
-    `real`: they have engines and data. `canary`: by default, the first node waits for approval. `sited`: only servers
-    in their network reach the hosts. `by_hand`: only an operator can work on the hosts. `bound`: adopted on this
-    machine, so no other may work on it. `compose`: its nodes are Docker Compose services.
+    `created`: Shardlift creates and deletes these clusters, with up to `nodes_max` nodes. All others are adopted.
+    `real`: they have real engines and data.
+    `canary`: by default, the first node waits for approval.
+    `sited`: only servers in the same network can reach the hosts.
+    `by_hand`: only an operator can work on the hosts.
+    `bound`: adopted on this machine, so no other machine may operate on it.
+    `compose`: the nodes are Docker Compose services.
     """
 
     created: bool = False
@@ -28,7 +31,7 @@ class Kind:
 
     @property
     def local(self) -> bool:
-        """Whether its nodes run on the machine of one state directory."""
+        """Whether the nodes run on the same machine as the state directory."""
         return self.created or self.bound
 
 
@@ -46,7 +49,7 @@ LOCAL_KINDS = tuple(name for name, kind in KINDS.items() if kind.local)
 
 
 def select_driver(access: Access) -> str:
-    """Return the driver of a cluster that is adopted with this access."""
+    """Return the driver name for a cluster that is adopted with these access settings."""
     if access.ssh is None:
         return ADOPTED
     if access.compose is not None:

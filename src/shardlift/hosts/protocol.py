@@ -1,7 +1,7 @@
-"""The interfaces through which Shardlift works on the host of a node, with its files and processes.
+"""The interfaces through which Shardlift manages the files and processes on a node's host.
 
-`Hosts` only asks. A `Driver` also stops, changes and starts nodes. `Machines`, `Provisioner`, `Revertible` and
-`Keeper` add one ability each.
+`Hosts` only inspects nodes. A `Driver` also stops, changes and starts them. `Machines`, `Provisioner`, `Revertible` and
+`Keeper` each add one capability.
 """
 
 # ruff: noqa: ARG002  # the methods name their arguments for those that implement them
@@ -38,9 +38,9 @@ class HostUnreachableError(DriverError):
 
 @dataclass(frozen=True, slots=True)
 class Completed:
-    """A command that ended on a host. A lost connection is no result: it raises HostUnreachableError.
+    """The result of a command that finished on a host. A lost connection raises HostUnreachableError instead.
 
-    `code` is 128 and the signal's number if a signal ended it.
+    If a signal terminated the command, `code` is 128 plus the signal number.
     """
 
     code: int
@@ -49,19 +49,19 @@ class Completed:
 
 
 class Host(Protocol):
-    """One machine where Shardlift runs commands.
+    """A machine on which Shardlift runs commands.
 
-    `argv` goes to the host quoted, so no shell changes it. `timeout_s` is the time limit of the whole call. If the
-    connection is lost, the command may read only the beginning of `stdin`, and it must be able to notice that.
+    `argv` is quoted, so no shell expands it. `timeout_s` applies to the whole call. If the connection is lost, `stdin`
+    may be truncated, and the command must be able to detect that.
 
-    Both methods raise HostUnreachableError if it is unknown what happened. Any other DriverError needs a person, so it
-    does not help to wait.
+    Both methods raise HostUnreachableError if the outcome is unknown. Any other DriverError requires operator action,
+    so retrying does not help.
     """
 
     name: str
 
     async def run(self, argv: Sequence[str], *, stdin: bytes = b"", timeout_s: float) -> Completed:
-        """Run the command as the user that logs in."""
+        """Run the command as the login user."""
 
     async def as_root(self, argv: Sequence[str], *, stdin: bytes = b"", timeout_s: float) -> Completed:
         """Run the command as root."""
@@ -69,7 +69,7 @@ class Host(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class ProcessSeen:
-    """A living engine process. `(pid, started_at_s)` identifies it, because the kernel reuses pids."""
+    """A running engine process, identified by its PID and start time because the kernel reuses PIDs."""
 
     pid: int
     started_at_s: float
@@ -77,7 +77,7 @@ class ProcessSeen:
 
 @dataclass(frozen=True, slots=True)
 class Stopped:
-    """How a process ended. `already`: it did not run. `killed`: it did not end in time after SIGTERM."""
+    """The result of stopping a process. `already`: it was not running. `killed`: it timed out after SIGTERM."""
 
     already: bool
     killed: bool
@@ -86,7 +86,7 @@ class Stopped:
 
 @dataclass(frozen=True, slots=True)
 class Backup:
-    """A backup of a node's configuration. `digest` is a sha256 of names and contents. `links`: its symbolic links."""
+    """A backup of a node's configuration. `digest` is the SHA-256 of its names and contents; `links` lists symlinks."""
 
     digest: str
     files: tuple[str, ...]
@@ -96,11 +96,12 @@ class Backup:
 
 @dataclass(frozen=True, slots=True)
 class Restored:
-    """The result of `restore`. `already`: an earlier call has done the work.
+    """The result of restoring a node's configuration.
 
-    `translated`: one line per setting that `restore` renamed or removed for the target. `kept`: names of files that the
-    operator had changed, and that therefore stay instead of those of the image. `diffs`: what `restore` has changed in
-    the operator's files, without passwords.
+    `already`: an earlier call had already done the work.
+    `translated`: one line per setting that was renamed or removed for the target.
+    `kept`: files that the operator had modified, which were kept instead of the image's defaults.
+    `diffs`: the changes to the operator's files, with passwords masked.
     """
 
     already: bool
@@ -111,9 +112,9 @@ class Restored:
 
 @dataclass(frozen=True, slots=True)
 class Foreseen:
-    """What nodes would meet on their new hosts, and all that their moves change in files.
+    """The findings and file changes that a set of node moves would produce.
 
-    The diffs have no passwords, and are listed by node. `staying`: on its present host. `arriving`: on its new one.
+    Diffs are keyed by node, with passwords masked. `staying`: on its current host. `arriving`: on its new host.
     """
 
     findings: tuple[Finding, ...] = ()
@@ -122,55 +123,59 @@ class Foreseen:
 
 
 class Sandbox(ABC):
-    """A single engine on the host of a node, with its plugins and word lists. Only `ask` reaches it.
+    """An isolated single-node engine on a node's host, with that node's plugins and word lists.
 
-    All methods raise DriverError. No error has a value of a request or of its answer.
+    It is reachable only through `Sandbox.ask`. Methods raise DriverError, whose message never contains request or
+    response data.
     """
 
     @abstractmethod
     async def room(self) -> Room:
-        """Return what the host has for it. Changes nothing."""
+        """Return the host resources available for the sandbox. Read-only."""
 
     @abstractmethod
     async def bring(self, image: Image) -> None:
-        """Bring a release to the host, unless the node has it."""
+        """Stage a release on the host, unless the node already has it."""
 
     @abstractmethod
     async def start(
         self, release: str, *, heap_mib: int, deadline_s: int, free_mib: int, keeps_data: bool
     ) -> str | None:
-        """Start it, and wait for HTTP. Return the engine's words if it refuses to start. An earlier one is killed.
+        """Start the sandbox and wait for HTTP. Return the engine's error message if it fails to start.
 
-        After `deadline_s` without `ask`, or with less than `free_mib` of disk, the host deletes it with its data.
+        Any previous instance is killed. The host deletes the sandbox and its data after `deadline_s` without requests,
+        or when free disk space falls below `free_mib`.
         """
 
     @abstractmethod
     async def ask(self, requests: Sequence[Request], *, each_s: int) -> list[Reply]:
-        """Send the requests one after the other. None at all only renew the deadline.
+        """Send requests sequentially. An empty list only renews the idle deadline.
 
-        Returns the first answers, as many as fit into 4 MiB, and at least one. The next request may have been sent too.
+        Returns as many leading responses as fit in 4 MiB, and at least one. The next request may also have been sent.
         """
 
     @abstractmethod
     async def remove(self, *, tidy: bool) -> None:
-        """Delete it with its data. `tidy`: also the releases and the agent that Shardlift has brought."""
+        """Delete the sandbox and its data, and optionally the releases and the agent that Shardlift uploaded."""
 
 
 class Hosts(ABC):
-    """What Shardlift can ask about the hosts of any cluster. All methods raise DriverError with cause and remedy.
+    """The host queries available for every cluster. Methods raise DriverError with a cause and remedy.
 
-    `inspects`: it can look at the hosts, and leaves files there until `tidy`. Two requests would disturb each other.
-    `by_hand`: a person may work there instead of Shardlift. `prepares_at_once`: `prepare` takes no time.
+    `inspects`: the hosts can be inspected. This leaves files on them until `Hosts.tidy`, so concurrent requests would
+    interfere.
+    `by_hand`: an operator may do the host work instead of Shardlift.
+    `prepares_at_once`: image preparation completes immediately.
     """
 
     inspects, by_hand, prepares_at_once = False, True, False
 
     @abstractmethod
     async def process(self, node: Node) -> ProcessSeen | None:
-        """Return the node's living process, or None. It also finds an engine that a person has started."""
+        """Return the node's running process, or None. Also finds an engine that was started manually."""
 
     async def processes(self, nodes: Sequence[Node], members: Mapping[str, NodeSeen]) -> Sequence[ProcessSeen | None]:
-        """Return the process of each node. `members`: those that are in the cluster now, by name."""
+        """Return the process of each node. `members`: the current cluster members, by name."""
         return await on_each(nodes, self.process)
 
     @abstractmethod
@@ -187,90 +192,95 @@ class Hosts(ABC):
 
     @abstractmethod
     async def image_ready(self, image: Image, node: Node | None = None) -> bool:
-        """Return whether `prepare` has done its work, on the host of this node or on all hosts."""
+        """Return whether the image has been prepared on the node's host, or on all hosts if no node is given."""
 
     async def java_problem(self, image: Image) -> str | None:
-        """Return why the host has no Java for the image, or None if it has one."""
+        """Return why no JVM on the host can run the image, or None if one can."""
         return None
 
     async def image_plugins(self, image: Image) -> tuple[PluginSeen, ...] | None:
-        """Return the plugins that a prepared image contains, None if unknown."""
+        """Return the plugins in a prepared image, or None if unknown."""
         return None
 
     async def inspect(self, nodes: Collection[Node], rehearse: Image | None = None) -> Mapping[str, HostReport]:
-        """Return what an upgrade would meet on the host of each node, by the node's name. Empty if nobody can ask.
+        """Inspect each node's host for an upgrade. Return reports by node name, or nothing without host access.
 
-        Refreshes the package indexes of the hosts, and changes nothing else. `rehearse`: also start a copy of each node
-        with this image, which `prepare` has brought to the hosts.
+        The only side effect is a package index refresh. If an image is given, also test-start a copy of each node with
+        it. The image must already be prepared.
         """
         return {}
 
     async def preview(self, nodes: Collection[Node], image: Image) -> Mapping[str, HostReport]:
-        """Like `inspect` without a rehearsal, for an upgrade to this image. The hosts need not have it yet."""
+        """Inspect the hosts for an upgrade to this image, without a rehearsal. The image need not be prepared."""
         return await self.inspect(nodes)
 
     async def inspect_start(self, nodes: Collection[Node]) -> Mapping[str, HostReport]:
-        """Return only what decides whether each node can start again, by its name. Empty if nobody can ask.
+        """Check only whether each node can restart. Return reports by node name, or nothing without host access.
 
-        Asks no package source, and changes nothing. A host that cannot answer raises no error: its report says why.
+        Read-only, and queries no package repository. If a host cannot be queried, its report contains the reason and no
+        error is raised.
         """
         return {}
 
     @abstractmethod
     async def survey(self, node: Node, host: str) -> NewHost:
-        """Return what the node would find on another host. Raises DriverError if it cannot move there."""
+        """Inspect the host that a node would move to. Raises DriverError if the node cannot move there."""
 
     def sandbox(self, node: Node, *, key: str) -> Sandbox:
-        """Return the sandbox of a comparison on the host of this node. It needs `inspects`."""
+        """Return a comparison sandbox on the node's host. Available only if `inspects` is true."""
         raise DriverError("the hosts of this cluster have no sandbox", remedy="adopt it with --ssh")
 
     async def tidy(self, *, key: str, hosts: Collection[str] = ()) -> None:
-        """Remove all that calls with this key have left on the hosts. The task has ended.
+        """Remove everything that a finished task left on the hosts.
 
-        `hosts`: addresses of hosts to which nodes have moved, or should have moved.
+        `hosts`: the addresses of hosts that nodes moved to or were planned to move to.
         """
         return
 
 
 class Driver(Hosts):
-    """Hosts on which Shardlift itself works: over SSH, on this machine, or in the simulator.
+    """Hosts that Shardlift manages directly: over SSH, locally or in the simulator.
 
-    Each method is idempotent: it first checks whether its work is done. `key` is a task id, and connects repeated calls
-    of one task. A driver that can do more also inherits `Machines`, `Provisioner`, `Revertible` or `Keeper`.
+    Every method is idempotent. `key` is a task ID that links repeated calls from the same task. Drivers with more
+    capabilities also inherit from `Machines`, `Provisioner`, `Revertible` or `Keeper`.
     """
 
     @abstractmethod
     async def start(self, node: Node, *, bootstrap: tuple[str, ...] = ()) -> ProcessSeen:
-        """Start the engine unless it runs. It never starts twice, even after a crash. Does not wait for HTTP.
+        """Start the engine unless it is running, without waiting for HTTP. Never starts it twice, even after a crash.
 
-        `bootstrap`: names of the initial masters, only for the first start of a cluster.
+        `bootstrap`: the names of the initial master nodes, only for a cluster's first start.
         """
 
     async def leave_note(self, node: Node, lines: Sequence[str], *, key: str) -> None:
-        """Leave these lines where a person finds them who wonders why the stopped node does not start."""
+        """Leave a note on the host for an operator who investigates why the stopped node does not start."""
 
     async def check_installation(self, node: Node, image: Image, *, key: str) -> None:
-        """Raise DriverError if `switch` could not begin: a package lock, or a full disk. Call it before the stop."""
+        """Raise DriverError if a package lock or a full disk would block the installation.
+
+        Call before stopping the node.
+        """
 
     async def is_unchanged(self, node: Node, *, key: str) -> bool:
-        """Return whether a failed `switch` has certainly left the node's release as it was, and is over."""
+        """Return whether a failed installation has finished and is known to have left the node's release unchanged."""
         return await self.current_image(node) == node.image_id
 
     async def confirm_data_paths(self, node: Node, *, key: str, node_id: str) -> None:
-        """Raise DriverError unless the node's data paths are proven and can be emptied. Call it before the stop.
+        """Raise DriverError unless the node's data paths are verified and can be emptied. Call before stopping the
+        node.
 
-        `node_id`: the engine's id of the node, or empty if unknown. It is the proof if the node is already down.
+        `node_id`: the engine's node ID, or empty if unknown. It is used for verification if the node is already down.
         """
 
     async def stop_dashboards(self) -> None:
         """Stop Kibana or Dashboards, if the driver manages them. Call it before they become incompatible."""
 
     async def finish_installation(self, *, key: str, timeout_s: float) -> None:
-        """Once all nodes run one version, update what they share: common files, and Kibana or Dashboards."""
+        """Update shared files and Kibana or Dashboards after all nodes run the same version."""
 
     @abstractmethod
     async def stop(self, node: Node, *, timeout_s: float) -> Stopped:
-        """Send SIGTERM and wait up to `timeout_s`. If the process still lives, send SIGKILL and wait 10 s more."""
+        """Send SIGTERM and wait up to `timeout_s`. If the process is still running, send SIGKILL and wait 10 s more."""
 
     @abstractmethod
     async def backup(self, node: Node, *, key: str) -> Backup:
@@ -281,30 +291,30 @@ class Driver(Hosts):
 
     @abstractmethod
     async def current_image(self, node: Node) -> str | None:
-        """Return the id of the image that the node's engine comes from. None if the node has no engine."""
+        """Return the ID of the image installed for the node, or None if it has no engine."""
 
     @abstractmethod
     async def installed_version(self, node: Node) -> Version | None:
-        """Return the version that `start` would run, from the files on the host. None if the host cannot tell."""
+        """Return the version that the node would start with, according to the files on the host, or None if unknown."""
 
     @abstractmethod
     async def switch(self, node: Node, image: Image, *, key: str, fresh_data: bool) -> bool:
-        """Give the stopped node the engine of this image, by one atomic rename. `fresh_data`: and an empty data folder.
+        """Switch a stopped node to this image with one atomic rename. With `fresh_data`, also empty its data directory.
 
-        The old data stays on the host until `discard`. Returns False if an earlier call has done all this. Raises
-        DriverError while the node runs.
+        The old data stays on the host until `discard`. Returns False if an earlier call already did this. Raises
+        DriverError if the node is running.
         """
 
     @abstractmethod
     async def restore(self, node: Node, image: Image, *, key: str, zone: str | None = None) -> Restored:
-        """Fit the node's configuration to the image. Requires the backup of this key.
+        """Adapt the node's configuration to the image. Requires a backup with the same key.
 
         `zone`: the node's new zone, or None to keep the configured one.
         """
 
     @abstractmethod
     async def plugins(self, node: Node) -> tuple[PluginSeen, ...]:
-        """Return the plugins of the node's present engine, sorted by name."""
+        """Return the plugins of the node's current engine, sorted by name."""
 
     @abstractmethod
     async def run_script(
@@ -316,29 +326,30 @@ class Driver(Hosts):
         """
 
     async def script_and_reboot_done(self, node: Node, *, key: str, script: bool, reboot: bool) -> bool:
-        """Return whether it is certain that the script of this key has ended well, and that the host has rebooted.
+        """Return whether the task's script is known to have succeeded and the host to have rebooted. Read-only.
 
-        `script`, `reboot`: which of the two the task wants. Changes nothing.
+        `script`, `reboot`: which of the two the task requires.
         """
         return False
 
     @abstractmethod
     async def discard(self, node: Node, *, key: str) -> None:
-        """Delete the old data and the script that calls with this key have kept. The node is done."""
+        """Delete the old data and the script stored for this key, after work on the node has finished."""
 
     async def prepare_return(self, node: Node, image: Image, *, upgrade: str) -> None:
-        """Bring the image that the node ran before to its host, and require the backup of the key `upgrade`.
+        """Stage the node's previous image on its host, and require the backup made by the `upgrade` task.
 
-        The node may run.
+        The node may be running.
         """
         await self.prepare(image)
 
     async def take_back(self, node: Node, image: Image, *, key: str, upgrade: str) -> Restored:
-        """Give the stopped node the image that it ran before the `upgrade`, and an empty data folder.
+        """Revert a stopped node to its pre-upgrade image, with an empty data directory.
 
-        Plugins, settings, options and keystore become those of the backup of that key, without a list of initial
-        masters. Requires the backup of `key` too. The newer data stays on the host until `discard`.
-        Empty the node last: after a failure, the new version may be started again, and must not find an empty folder.
+        Plugins, settings, JVM options and the keystore are restored from the backup for `upgrade`, without the initial
+        master nodes setting. A backup for `key` is also required. The newer data stays on the host until `discard`.
+
+        Empty the data directory last: after a failure, the new version may be started again and must not find it empty.
         """
         changed = await self.switch(node, image, key=key, fresh_data=False)
         changed |= await self.switch(node, image, key=key, fresh_data=True)
@@ -346,20 +357,21 @@ class Driver(Hosts):
 
 
 class Machines(Driver):
-    """A driver whose nodes have machines of their own. It can reboot those, and move a node to another one."""
+    """A driver for nodes on dedicated machines. It can reboot hosts and move nodes between them."""
 
     async def foresee_moves(
         self, hosts: Mapping[str, NewHost], to_zones: Mapping[str, str], forced: ForcedZones | None
     ) -> Foreseen:
-        """Return what these nodes would meet if they moved in this order. Only reads files."""
+        """Return the findings and file changes for moving these nodes in the given order. Read-only."""
         return Foreseen()
 
     @abstractmethod
     async def move_in(self, node: Node, host: NewHost, *, key: str, zone: str | None) -> None:
-        """Make the other host ready: release, plugins, configuration, keystore and certificates. The node stays here.
+        """Install the node's release, plugins, configuration, keystore and certificates on the new host.
 
-        A copy of the node then starts there in a sandbox without network, unless one has done so with the same files.
-        Raises DriverError if it does not start, or if Shardlift or the other nodes would refuse its certificates.
+        The node does not move yet. A copy of it is test-started there in a sandbox without a network, unless one has
+        already started with the same files. Raises DriverError if it fails to start, or if Shardlift or the other nodes
+        would reject its certificates.
         """
 
     @abstractmethod
@@ -367,19 +379,22 @@ class Machines(Driver):
         """Write the new address into the configuration of all other nodes. Return the diffs."""
 
     async def follow_return(self, node: Node, host: NewHost, *, key: str) -> None:
-        """Undo `follow_move`: the node is on its old host again."""
+        """Restore the old address in the other nodes' configuration after the node has returned to its old host."""
 
     async def write_forced(self, forced: ForcedZones, to_zones: Mapping[str, str], *, key: str) -> tuple[str, ...]:
-        """Change the forced zones in each file that has them. Return a line for each node where this has failed."""
+        """Update the forced awareness zones in every file that sets them.
+
+        Return a message for each node that failed.
+        """
         return ()
 
     @abstractmethod
     async def set_enabled(self, node: Node, *, key: str, enabled: bool) -> None:
-        """Say whether the node lives at this address from now on, and so starts with this host."""
+        """Enable or disable the node on the host at its address. An enabled node starts when the host boots."""
 
     @abstractmethod
     async def reboot_problem(self, nodes: Collection[Node]) -> str | None:
-        """Return why the hosts of these nodes must not reboot one by one, None if they may."""
+        """Return why these nodes' hosts cannot be rebooted one at a time, or None if they can."""
 
     @abstractmethod
     async def reboot(self, node: Node, *, key: str, timeout_s: float) -> None:
@@ -387,7 +402,7 @@ class Machines(Driver):
 
 
 class Provisioner(Driver):
-    """A driver for nodes that Shardlift creates itself. It can add and delete nodes, and swap their data folders."""
+    """A driver for nodes that Shardlift creates. It can add and delete nodes, and transfer their data directories."""
 
     @abstractmethod
     async def allocate(self, count: int, taken: frozenset[str]) -> tuple[tuple[str, int, int], ...]:
@@ -399,16 +414,16 @@ class Provisioner(Driver):
 
     @abstractmethod
     async def hand_over(self, source: Node, target: Node, *, key: str) -> bool:
-        """Give the data of `source` to `target`. Both are stopped, and `switch` with `fresh_data` has emptied `target`.
+        """Move the data directory of `source` to `target`, leaving `source` with an empty one.
 
-        One rename does it, once per key, and leaves `source` with an empty folder. Returns False if an earlier call has
-        done it. Raises DriverError while either node runs, or if `switch` has not emptied `target`. If someone has
-        started `target` since, its new data also stays on the host until `discard`.
+        Uses a single rename, once per key, and returns False if an earlier call already did it. Raises DriverError if
+        either node is running, or if `switch` with `fresh_data` has not emptied `target`. If `target` has been started
+        since then, its new data also stays on the host until `discard`.
         """
 
     @abstractmethod
     async def snapshot_folder(self, node: Node) -> str:
-        """Return the folder that all nodes of the cluster share for snapshots. Creates it if it is missing."""
+        """Return the cluster's shared snapshot directory, creating it if necessary."""
 
     @abstractmethod
     async def delete(self, node: Node) -> None:
@@ -416,54 +431,55 @@ class Provisioner(Driver):
 
 
 class CannotRevertError(DriverError):
-    """The old engine is not available, or has failed to start before. No file of the node has changed."""
+    """The old engine is unavailable or has already failed to start. The node's files are unchanged."""
 
 
 class Revertible(Driver):
-    """A driver that can roll a node back to its old engine."""
+    """A driver that can revert a single node to its old version."""
 
     @abstractmethod
     async def revert(self, node: Node, *, key: str) -> str:
-        """Stop the node, give it the engine and the files that the backup of this key knows, and start it.
+        """Stop the node, restore the engine and files from this key's backup, and start it.
 
         Return the engine's name and version, such as `opensearch:2.19.4`. Raises CannotRevertError.
         """
 
 
 class Keeper(Driver):
-    """A driver whose hosts can keep all that the old version needs, so that all nodes can return to it together.
+    """A driver that can save rollback data, so that all nodes can be rolled back to the old version together.
 
-    `key` is the id of the upgrade. What it keeps outlives `discard` and `tidy`, and only `free_kept` deletes it. No
-    method relies on `Node.image_id` once the release is kept: the database may have the old or the new one.
+    `key` is the upgrade's ID. Rollback data survives `discard` and `Hosts.tidy`; only `free_kept` deletes it. Once the
+    release is saved, no method relies on `Node.image_id`, because the database may have either the old or the new one.
     """
 
     @abstractmethod
     async def keep_problems(self, nodes: Collection[Node]) -> Mapping[str, str]:
-        """Return why a node's host cannot keep it, by the node's name: no hard links, or no source of the old package.
+        """Return why hosts cannot store rollback data, by node name: no hard links, or no source for the old package.
 
-        Each text has the cause and the remedy. Leaves nothing behind.
+        Each message includes the cause and the remedy. Leaves no files behind.
         """
 
     @abstractmethod
     async def keep_release(self, node: Node, *, key: str) -> None:
-        """Keep the running package or engine, the plugins, the configuration and the keystore. The node may run.
+        """Save the running package or engine, the plugins, the configuration and the keystore. The node may be running.
 
-        Shardlift calls it only before the `switch` of this key. Each call replaces what an earlier one has kept.
+        Called only before `switch` for this key. Each call replaces what an earlier one saved.
         """
 
     @abstractmethod
     async def keep_data(self, node: Node, *, key: str) -> int:
-        """Keep each data folder of the stopped node, inside that folder. Return the bytes of the kept files.
+        """Save each data directory of the stopped node in a subdirectory, and return the total size in bytes.
 
-        Lucene's files become hard links, and all others copies. A tree is whole or absent, also after a power cut. Each
-        call replaces the trees of an earlier one. Raises DriverError while the node runs, and if the disk is full.
+        Lucene files are hard-linked and all others are copied. Each saved tree is either complete or absent, even after
+        a power failure, and replaces the one from an earlier call. Raises DriverError if the node is running or the
+        disk is full.
         """
 
     @abstractmethod
     async def verify_kept(self, node: Node, *, key: str) -> Version | None:
-        """Raise DriverError unless release and data are whole and unchanged, and belong to this very node.
+        """Raise DriverError unless the saved release and data are complete, unchanged and belong to this node.
 
-        Return the version of the saved release, or None if the host cannot tell.
+        Return the version of the saved release, or None if the host cannot determine it.
         """
 
     async def rehearse_rollback(self, node: Node, *, key: str) -> Rehearsal:
@@ -475,30 +491,33 @@ class Keeper(Driver):
 
     @abstractmethod
     async def data_untouched(self, node: Node, *, key: str) -> bool:
-        """Return whether it is certain that no engine has opened or created a shard copy since `keep_data`.
+        """Return True only if no engine has opened or created a shard copy since the rollback data was saved.
 
-        The node may run. Folders that the new version has only moved count as untouched, and so does a return.
+        The node may be running. Directories that the new version only moved, or that a rollback restored, count as
+        untouched.
         """
 
     @abstractmethod
     async def return_to_kept(self, node: Node, *, key: str, attempt: str) -> None:
-        """Give the stopped node its kept release and a second tree of its kept data. The kept files stay unchanged.
+        """Restore a stopped node's saved release and a copy of its saved data. The rollback data stays unchanged.
 
-        It works on a half-upgraded node too. Once an `attempt` is complete, a call with the same one does nothing.
-        From its first change on, nothing but `start` starts the engine, also after a reboot. The newer data stays on
-        the host until `free_kept`.
+        Also works on a partially upgraded node. Repeating a completed `attempt` does nothing. After the first change,
+        only `start` can start the engine, even after a reboot. The newer data stays on the host until `free_kept`.
         """
 
     @abstractmethod
     async def free_kept(self, node: Node, *, key: str) -> None:
-        """Delete all that the calls above have left for this key. The node may run."""
+        """Delete the rollback data for this key, and any data that a rollback set aside. The node may be running."""
 
 
 _Able = TypeVar("_Able", bound=Hosts)
 
 
 def able(hosts: Hosts, ability: Callable[[], _Able], to: str) -> _Able:
-    """Return the hosts as a driver with this ability. Raises DriverError if they lack it. `to`: what needs it."""
-    if not isinstance(hosts, cast("type", ability)):  # mypy accepts no abstract class as `type[_Able]`
+    """Return `hosts` as the given driver type, or raise DriverError if it lacks that capability.
+
+    `to` describes the operation for the error message.
+    """
+    if not isinstance(hosts, cast("type", ability)):  # mypy rejects an abstract class as `type[...]`
         raise DriverError(f"Shardlift cannot {to} on the hosts of this cluster", remedy="do it manually on the hosts")
     return cast("_Able", hosts)

@@ -1,6 +1,6 @@
-"""The hosts of an adopted cluster, as far as its REST API shows them: whether each node runs.
+"""Hosts that Shardlift cannot access. The cluster's REST API shows only whether each node is running.
 
-Shardlift cannot reach these hosts. A person or a program of the operator works there (`execution.host_work`).
+An operator or a host command does the work on these hosts (see `execution.host_work`).
 """
 
 # ruff: noqa: ARG002  # the protocol names the arguments
@@ -16,30 +16,30 @@ from shardlift.model import Image, NewHost, Node, NodeSeen
 
 
 class RestOnlyHosts(Hosts):
-    """Asks the cluster's REST API instead of the hosts. `open_engine` returns a client that this class closes."""
+    """A `Hosts` implementation that queries the REST API. It closes each client that `open_engine` returns."""
 
     def __init__(self, open_engine: Callable[[], Engine]) -> None:
         self._open_engine = open_engine
 
     async def process(self, node: Node) -> ProcessSeen | None:
-        """Return a process while the node is in the cluster or answers. Raises EngineError if the cluster is silent."""
+        """Return a process if the node is a cluster member or responds. Raises EngineError if the cluster is down."""
         async with self._open_engine() as engine:
             return await _process(engine, node, {member.name: member for member in await engine.nodes()})
 
     async def processes(self, nodes: Sequence[Node], members: Mapping[str, NodeSeen]) -> Sequence[ProcessSeen | None]:
-        """Ask only the nodes that are not in the cluster. Raises EngineError if the cluster is silent."""
+        """Return each node's process, querying only non-members. Raises EngineError if the cluster is down."""
         async with self._open_engine() as engine:
             members = members or {member.name: member for member in await engine.nodes()}
             return await on_each(nodes, lambda node: _process(engine, node, members))
 
     async def prepare(self, image: Image) -> None:
-        """Nothing: the person or the program that works on the hosts gets the release, too."""
+        """Do nothing. The operator or the host command obtains the release."""
 
     async def image_ready(self, image: Image, node: Node | None = None) -> bool:
         return False
 
     async def survey(self, node: Node, host: str) -> NewHost:
-        """Return what the person says. The cluster shows the address when the node is back."""
+        """Accept the operator's host without checks. The cluster reports the new address when the node rejoins."""
         return NewHost(host, node.address)
 
     async def log_tail(self, node: Node, lines: int = 40) -> tuple[str, ...]:

@@ -1,4 +1,4 @@
-"""What the sandboxes of all installation types share: their settings, and the HTTP that `shell/ask.sh` relays."""
+"""Code shared by all sandbox types: settings selection and the HTTP messages that `shell/ask.sh` relays."""
 
 from __future__ import annotations
 
@@ -22,7 +22,10 @@ _ESCAPE = re.compile(r"\\(.)")
 async def exchange_requests(
     host: str, requests: Sequence[Request], each_s: int, relay: Callable[[bytes, float], Awaitable[bytes]]
 ) -> list[Reply]:
-    """Implement `Sandbox.ask`. `relay` runs the script with this input and timeout, and returns its output."""
+    """Send a batch of HTTP requests to a sandbox and parse the responses.
+
+    The callback runs the relay script with the given input and timeout, and returns its output.
+    """
     relayed = await relay(b"".join(_sent(one) + b"\0" for one in requests), each_s * len(requests) + 60)
     replies = await asyncio.to_thread(lambda: [_reply(one) for one in relayed.split(b"\0")[:-1]])
     if not bool(requests) <= len(replies) <= len(requests):
@@ -34,14 +37,14 @@ async def exchange_requests(
 
 
 def select_query_settings(own: bytes, name: str) -> bytes:
-    """Return only those settings of the node that decide what it answers. The agent adds all others."""
+    """Return a settings file with only the node settings that affect query results. The agent adds the rest."""
     found = {key: one for key, one in SettingsFile(own, name).settings.items() if decides_answers(key)}
     values = {key: one.words[0] if len(one.words) == 1 else list(one.words) for key, one in found.items() if one.words}
     return "".join(f"{key}: {json.dumps(value)}\n" for key, value in values.items()).encode() or b"{}\n"
 
 
 def _sent(request: Request) -> bytes:
-    """An engine repeats a warning only for a request with a new X-Opaque-Id."""
+    """Serialize an HTTP request with a unique X-Opaque-Id, because the engine repeats a warning only for a new ID."""
     body = (request.body if isinstance(request.body, str) else json.dumps(request.body)) if request.body else ""
     content = body.encode()
     head = (
@@ -56,7 +59,7 @@ def _sent(request: Request) -> bytes:
 
 
 class _Parts:
-    """What the parser of HTTP finds."""
+    """HTTP parser callbacks that collect a response's warnings and body."""
 
     def __init__(self) -> None:
         self.warnings: list[str] = []

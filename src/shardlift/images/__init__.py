@@ -1,1 +1,1 @@
-"""Engine releases: the catalogue, and the store that downloads, verifies and unpacks archives."""
+"""Engine releases: the catalog, and the store that downloads, verifies and unpacks archives."""

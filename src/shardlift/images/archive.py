@@ -1,4 +1,7 @@
-"""Read and unpack engine archives (zip, tar, tar.gz). Other people made them, so none may write outside its folder."""
+"""Reading and extraction of engine archives (zip, tar, tar.gz).
+
+Archives are untrusted, so extraction never writes outside the target directory.
+"""
 
 from __future__ import annotations
 
@@ -23,14 +26,14 @@ from shardlift.model import EngineKind, Version
 _CORE_JAR = re.compile(r"(?:^|/)lib/(opensearch|elasticsearch)-core-(\d+\.\d+\.\d{1,9})[^/]*\.jar$")
 _PLUGIN = re.compile(r"(?:[^/]+/)?plugin-descriptor\.properties")
 _PLUGIN_MAX_BYTES = 64 * 1024
-# Far more than any release of an engine has.
+# These limits are far above the size of any engine release.
 _UNPACKED_MAX_BYTES = 8 * 1024**3
 _ENTRIES_MAX = 50_000
 _LISTING_MAX_BYTES = 32 * 1024**2
 _LINK_MAX_BYTES = 4096
 _BLOCK_BYTES = 1024 * 1024
 _ENCRYPTED = 0x1
-_FOLDER_MODE = 0o755  # engines list their own folders
+_FOLDER_MODE = 0o755  # engines list their own directories
 # The errors of zipfile, tarfile and their decompressors for a damaged archive. An OSError counts only without an errno,
 # because otherwise it comes from the disk.
 _DAMAGED = (
@@ -41,7 +44,7 @@ _DAMAGED = (
 
 @dataclass(frozen=True, slots=True)
 class _Entry:
-    """One member. `link`: the target of a symbolic link. `raw`: the library's own object for the member."""
+    """An archive member. `link`: the target of a symlink. `raw`: the underlying ZipInfo or TarInfo."""
 
     name: str
     mode: int
@@ -52,10 +55,10 @@ class _Entry:
 
 
 class _Metered:
-    """The bytes of an archive, with a limit on how many the library can read.
+    """A file wrapper that limits how many bytes the archive library can read.
 
-    zipfile reads the whole list of members at once, and tarfile reads names of any length. A small archive can make
-    both take gigabytes.
+    zipfile reads the whole member list in one call, and tarfile reads names of any length, so a small archive can make
+    either use gigabytes of memory.
     """
 
     def __init__(self, source: IO[bytes]) -> None:
@@ -74,14 +77,14 @@ class _Metered:
 
 
 class _Opened:
-    """An opened archive, zip or tar alike."""
+    """A common interface to open zip and tar archives."""
 
     def __init__(self, source: zipfile.ZipFile | tarfile.TarFile, meter: _Metered) -> None:
         self._source = source
         self._meter = meter
 
     def entries(self) -> Iterator[_Entry]:
-        """Yield all members. Raises ValueError when they are too many or too large to be an engine's."""
+        """Yield all archive members. Raises ValueError if their number or total size exceeds the limit."""
         total_bytes = 0
         for count, entry in enumerate(self._entries(), 1):
             total_bytes += entry.size_bytes
@@ -119,8 +122,8 @@ class _Opened:
         return target.decode()
 
     def open(self, entry: _Entry) -> IO[bytes]:
-        """Open a member's content. Read it in blocks: its size can be anything up to the limit of the whole."""
-        self._meter.left_bytes = 2 * _UNPACKED_MAX_BYTES  # the list is complete, and `entries` has limited the sizes
+        """Open an archive member. Read it in blocks, because it can be as large as the total size limit."""
+        self._meter.left_bytes = 2 * _UNPACKED_MAX_BYTES  # listing is done, and sizes are already checked
         if isinstance(self._source, zipfile.ZipFile):
             assert isinstance(entry.raw, zipfile.ZipInfo)
             return self._source.open(entry.raw)
@@ -137,7 +140,7 @@ def is_gzip(path: Path) -> bool:
 
 @contextmanager
 def _opened(path: Path) -> Iterator[_Opened]:
-    """Open the archive. Raises DriverError with the file's name if it is damaged or hostile."""
+    """Open an archive. Raises a DriverError that includes the file name if it is corrupt or unsafe."""
     try:
         with path.open("rb") as file:
             if zipfile.is_zipfile(path):
@@ -174,7 +177,7 @@ def read_release(path: Path) -> tuple[EngineKind, Version]:
 
 
 def read_plugin(path: Path) -> tuple[str, str, str] | None:
-    """Return a plugin's folder, its engine and the version that it needs. None if the archive is no plugin."""
+    """Return a plugin's directory name, engine and required version, or None if the archive is not a plugin."""
     with _opened(path) as archive:
         for entry in archive.entries():
             if not _PLUGIN.fullmatch(entry.name):
@@ -189,22 +192,22 @@ def read_plugin(path: Path) -> tuple[str, str, str] | None:
 
 
 def digest(path: Path) -> str:
-    """Return the sha256 of a file, in lower-case hex."""
+    """Return a file's SHA-256 digest in lowercase hex."""
     with path.open("rb") as source:
         return hashlib.file_digest(source, "sha256").hexdigest()
 
 
 def unpacked_bytes(path: Path) -> int:
-    """Return the size of the unpacked archive in bytes. Raises DriverError if no engine is so large."""
+    """Return the archive's unpacked size in bytes. Raises DriverError if it exceeds the limit."""
     with _opened(path) as archive:
         return sum(entry.size_bytes for entry in archive.entries())
 
 
 def unpack(path: Path, into: Path) -> None:
-    """Unpack the archive into the new folder `into`, without its single top folder.
+    """Extract an archive into the new directory `into`, stripping a single top-level directory.
 
-    All users can read every file and run every executable, because nodes run as other users. Raises DriverError if the
-    path or link of a member leads outside. The caller then deletes the folder.
+    Files are world-readable and programs world-executable, because nodes run as other users. Raises DriverError if a
+    member's path or link points outside the directory; the caller must then delete it.
     """
     with _opened(path) as archive:
         entries = list(archive.entries())
@@ -226,7 +229,7 @@ def _safe_parts(name: str) -> tuple[str, ...]:
 
 def _write(archive: _Opened, entry: _Entry, into: Path, parts: tuple[str, ...]) -> None:
     target = into.joinpath(*parts)
-    # A link among the parents could lead outside. We only make links that stay inside, but refuse such a path anyway.
+    # A symlink among the parents could escape the directory. Only internal links are created, but reject it anyway.
     if any(parent.is_symlink() for parent in list(target.parents)[: len(parts) - 1]):
         raise ValueError(f"the path {entry.name!r} goes through a symbolic link")
     if entry.is_dir:

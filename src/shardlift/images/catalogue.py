@@ -1,4 +1,4 @@
-"""The catalogue of engine images: those of catalogue.toml, and those that users added."""
+"""The catalog of engine images: the built-in ones from catalogue.toml and those that users added."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ _log = structlog.get_logger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class _Added:
-    """The images of a home by id, and their tables. `old_ids` leads from earlier ids to the present ones."""
+    """The user-added images by ID, and their TOML tables. `old_ids` maps legacy IDs to current ones."""
 
     images: dict[str, Image] = field(default_factory=dict)
     old_ids: dict[str, str] = field(default_factory=dict)
@@ -50,10 +50,10 @@ def _shipped_images() -> tuple[Image, ...]:
 
 
 class Catalogue:
-    """All images, the most recommended first. Each call also finds the images that other processes have added.
+    """All known images, most recommended first. Images added by other processes are picked up automatically.
 
-    One version can have several images. The first of them is the newest, and `engine:version` names it. Ids and display
-    names are unique.
+    A version can have several images; `engine:version` refers to the first, which is the newest. IDs and display names
+    are unique.
     """
 
     def __init__(self, images_path: Path) -> None:
@@ -63,14 +63,14 @@ class Catalogue:
         self._known: tuple[_Stamp, tuple[Image, ...], _Added] | None = None
 
     def all(self) -> tuple[Image, ...]:
-        """Return shipped and added images, the highest priority first. Among equals, the last one added comes first.
+        """Return built-in and added images by descending priority, with the most recently added first among equals.
 
-        An added image replaces a shipped one of the same id.
+        An added image replaces a built-in one with the same ID.
         """
         return self._read()[0]
 
     def _read(self) -> tuple[tuple[Image, ...], _Added]:
-        stamp = self._stamp()  # before we read, so that the next call finds what a process adds in between
+        stamp = self._stamp()  # before reading, so that the next call detects a concurrent write
         if self._known is None or self._known[0] != stamp:
             added = self._added()
             for problem in added.problems:
@@ -81,7 +81,7 @@ class Catalogue:
         return self._known[1:]
 
     def _stamp(self) -> _Stamp:
-        """Return a value that changes with each write, because a write replaces the file."""
+        """Return the file's inode, mtime and size. The result changes with every write, which replaces the file."""
         try:
             seen = os.stat(self._added_file)  # noqa: PTH116  (called at each poll; a Path is slower)
         except FileNotFoundError:
@@ -89,7 +89,7 @@ class Catalogue:
         return seen.st_ino, seen.st_mtime_ns, seen.st_size
 
     def plain(self, ref: str, engine: str = "") -> str:
-        """Return what a person has typed as `release` does, unless it is the id or the display name of an image."""
+        """Normalize user input as a release reference, unless it is an image's ID or display name."""
         images, added = self._read()
         ref = added.old_ids.get(ref, ref)
         if any(ref in (image.id, image.display_name, image.reference) for image in images):
@@ -98,10 +98,10 @@ class Catalogue:
         return next((image.id for image in images if spelled(image.id) == word), ref) if named == ref else named
 
     def find(self, ref: str) -> Image:
-        """Return the image by id, display name or release. Raises NotFoundError that suggests similar ones.
+        """Return an image by ID, display name or release. Raises NotFoundError with suggestions if there is none.
 
-        A shorter version means its newest release: `elasticsearch:9.2` is 9.2.8. A version alone is of the engine that
-        has it. Raises UsageError if both have.
+        A partial version selects its newest release: `elasticsearch:9.2` is 9.2.8. A version without an engine selects
+        the engine that has it, and raises UsageError if both do.
         """
         images, added = self._read()
         ref = self.plain(ref)
@@ -127,10 +127,10 @@ class Catalogue:
         )
 
     def add(self, file: Path, *, description: str | None = None, priority: int = _ADDED_PRIORITY) -> Image:
-        """Add a local archive, or the image that a TOML file describes. To add the same one again changes nothing.
+        """Add an image from a local archive or a TOML description. Adding the same image again has no effect.
 
-        A TOML file has one of `path`, `url` and `coordinates`. With `path`, we read the rest from the archive;
-        else the file also needs `engine`, `version` and `sha256`. Raises UsageError if the file is not valid.
+        A TOML file sets one of `path`, `url` and `coordinates`. With `path`, the other fields are read from the
+        archive; otherwise `engine`, `version` and `sha256` are required. Raises UsageError if the file is invalid.
         """
         if not file.is_file():
             raise UsageError(
@@ -144,7 +144,7 @@ class Catalogue:
         return self.put(self._as_shipped(image))
 
     def put(self, image: Image) -> Image:
-        """Keep the image in this home's catalogue. Raise UsageError if its display name belongs to another image."""
+        """Save an image to the catalog. Raises UsageError if another image has its display name."""
         open_folder(self._added_path.parent)
         try:
             with file_lock(Path(f"{self._added_path}.lock")).acquire(timeout=_LOCK_TIMEOUT_S):
@@ -163,14 +163,16 @@ class Catalogue:
         return image
 
     def _as_shipped(self, image: Image) -> Image:
-        """Return the shipped image if it has the same archive, but with the new source. So a pull needs no network."""
+        """If a built-in image has the same digest, return it with this image's source, so that it can be pulled
+        offline.
+        """
         twin = next((shipped for shipped in self._shipped if shipped.sha256 == image.sha256), None)
         if twin is None:
             return image
         return replace(twin, coordinates=image.coordinates, path=image.path, url=image.url)
 
     def _added(self) -> _Added:
-        """Read the images of this home. An entry that we cannot read hides no other one."""
+        """Load the user-added images. An invalid entry does not prevent the others from loading."""
         try:
             tables = _tables(self._added_path.read_bytes())
         except FileNotFoundError:
@@ -193,13 +195,13 @@ class Catalogue:
 
 
 def added_images(images_path: Path) -> bytes:
-    """Return the images that a home has added, for `restore_added`."""
+    """Return the raw list of user-added images, for use with `restore_added`."""
     file = images_path / _ADDED
     return file.read_bytes() if file.exists() else b""
 
 
 def restore_added(images_path: Path, added: bytes) -> None:
-    """Forget the images that were added since. Their archives stay."""
+    """Restore the list of user-added images from a backup. The archives of newer images are not deleted."""
     if added_images(images_path) != added:
         write_file(images_path / _ADDED, text_of(added, "#"))
 

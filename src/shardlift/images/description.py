@@ -1,4 +1,4 @@
-"""Reads an image that an operator describes in a TOML file, or gives as an archive."""
+"""Loading of image definitions from a TOML file or an archive."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def from_archive(file: Path, description: str | None, priority: int) -> Image:
 def _build_default_image(file: Path, engine: EngineKind, version: Version, sha256: str, priority: int) -> Image:
     java_min, java_max = java_range(engine, version)
     return Image(
-        # The id depends on the digest. A release that someone built differently is another image with its own folder.
+        # The ID depends on the digest, so a different build of a release is a separate image with its own directory.
         id=str(uuid.uuid5(_NAMESPACE, f"{engine}:{version}:{sha256}")),
         display_name=f"{version}_local_{sha256[:4]}",
         description=f"{engine} {version} from {file.name}",
@@ -52,9 +52,9 @@ def _build_default_image(file: Path, engine: EngineKind, version: Version, sha25
 
 
 def described(file: Path, priority: int) -> Image:
-    """Return the image that a TOML file describes. With `path`, we read the rest from the archive.
+    """Load an image from a TOML file. If it sets `path`, missing fields are read from that archive.
 
-    Raises UsageError that names the wrong field.
+    Raises a UsageError that identifies the invalid field.
     """
     table = _as_people_write(_table(file), str(file))
     where = table.get("path")
@@ -96,7 +96,7 @@ def described(file: Path, priority: int) -> Image:
 
 
 def _table(file: Path) -> dict[str, object]:
-    """Return the one table of the file. It may stand below [[image]] or [image], as in the catalogue."""
+    """Read the file's single image table, either at the top level or under [image] or [[image]]."""
     try:
         table: dict[str, object] = toml_of(content_of(file, "file", _DESCRIPTION_MAX_BYTES))
     except ValueError as error:
@@ -121,7 +121,7 @@ def _table(file: Path) -> dict[str, object]:
 
 
 def _as_people_write(table: Mapping[str, object], file: str) -> dict[str, object]:
-    """Return the table with our names and spellings. Raises UsageError for a field that does not exist."""
+    """Normalize the field names and values of a handwritten table. Raises UsageError for an unknown field."""
     known = dict(table)
     for name in table:
         usual = name.lower().replace("-", "_")
@@ -155,7 +155,7 @@ def _parse_version(text: str) -> str:
 
 
 def _parse_digest(text: str) -> str:
-    """Also accept the output of `sha256sum` and `shasum --tag`, which include the file name."""
+    """Parse a SHA-256 digest. Also accepts `sha256sum` and `shasum --tag` output, which includes the file name."""
     return found[0].lower() if (found := re.search(r"\b[0-9a-fA-F]{64}\b", text)) else fingerprint(text)
 
 
@@ -175,7 +175,7 @@ def _release(table: Mapping[str, object], source: str) -> tuple[EngineKind, Vers
 
 
 def image_of(table: Mapping[str, object], source: str) -> Image:
-    """Return the image that a table describes. Raises UsageError that names the wrong field."""
+    """Build an image from a TOML table. Raises a UsageError that identifies the invalid field."""
 
     def text(field: str) -> str:
         value = table.get(field)

@@ -1,4 +1,4 @@
-"""Fetch the archive of an image: from the Maven repository, a URL, a file, or a prepared folder."""
+"""Retrieval of image archives from a Maven repository, a URL, a file or a cache directory."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from shardlift.system.tls import client_context
 from shardlift.text.remedy import advise
 
 Progress = Callable[[int, int], None]
-"""A function that gets the bytes downloaded so far, and all bytes (0 if unknown)."""
+"""A callback that receives the bytes downloaded so far and the total size (0 if unknown)."""
 
 _READ_TIMEOUT_S = 30
 _ARCHIVE_MAX_BYTES = 8 * 1024**3
@@ -29,7 +29,7 @@ _TRIES, _PAUSE_MAX_S = 4, 60  # when the server is busy
 
 
 def fetch(image: Image, target: Path, progress: Progress | None) -> None:
-    """Write the image's archive to `target`. Raises DriverError if no place has it."""
+    """Write the image's archive to `target`. Raises DriverError if it cannot be downloaded."""
     if image.path is not None:
         link_or_copy(Path(image.path), target)
         return
@@ -46,7 +46,7 @@ def fetch(image: Image, target: Path, progress: Progress | None) -> None:
 
 
 def maven_urls(path: str) -> Iterator[str]:
-    """Yield the URL of a file in each of the usual Maven repositories."""
+    """Yield a file's URL in each of the default Maven repositories."""
     from jgo.maven import MavenContext  # noqa: PLC0415 - slow to import, and rarely needed
 
     for repository in MavenContext().remote_repos.values():
@@ -54,12 +54,12 @@ def maven_urls(path: str) -> Iterator[str]:
 
 
 def client() -> httpx.Client:
-    """Return a client that trusts the system's authorities, as all our connections do, and not a list of its own."""
+    """Create an HTTP client that uses the system trust store, like all other connections, instead of bundled CAs."""
     return httpx.Client(follow_redirects=True, timeout=_READ_TIMEOUT_S, verify=client_context(load_settings()))
 
 
 def link_or_copy(source: Path, target: Path) -> None:
-    """Make a hard link, which needs no space, if only we can change the file. Otherwise copy it."""
+    """Hard-link the file to save space if no other user can modify it. Otherwise, copy it."""
     found = source.lstat()
     if stat.S_ISREG(found.st_mode) and found.st_uid == os.geteuid() and not found.st_mode & 0o022:
         with suppress(OSError):  # another file system
@@ -69,7 +69,7 @@ def link_or_copy(source: Path, target: Path) -> None:
 
 
 def cached(image: Image, cache: Path) -> Path | None:
-    """Find the archive in a prepared folder: by digest, by file name, or in Maven's layout. None if it is not there."""
+    """Look up an archive in a cache directory by digest, Maven path or file name. Return None if it is missing."""
     names = [image.sha256, f"{image.sha256}.zip", f"{image.sha256}.tar.gz"]
     if image.coordinates is not None:
         path = _maven_path(image.coordinates)
@@ -103,7 +103,7 @@ def _download(image: Image, url: str, target: Path, progress: Progress | None) -
 
 
 def cause_of(error: BaseException) -> str:
-    """Return why a download failed. A company's proxy often has a certificate that nobody has told this machine."""
+    """Describe why a download failed, with specific advice for an untrusted CA, as is common with corporate proxies."""
     if isinstance(error, httpx.HTTPStatusError):
         return f"{error.request.url} returned {error.response.status_code} {error.response.reason_phrase}"
     below: BaseException | None = error

@@ -1,4 +1,4 @@
-"""Packages and plugins that Shardlift sends to hosts, because their own package source does not have them."""
+"""Packages and plugins that Shardlift uploads to hosts whose own repositories lack them."""
 
 from __future__ import annotations
 
@@ -22,14 +22,14 @@ _PLUGIN_NAME = re.compile(r"[A-Za-z0-9][\w-]{0,63}", re.ASCII)
 
 @dataclass(frozen=True, slots=True)
 class Extra:
-    """A file for one release, such as `opensearch:3.4.0`. `name`: deb, rpm, or the plugin's folder."""
+    """A package or plugin for one release, such as `opensearch:3.4.0`. `name`: deb, rpm or the plugin's directory."""
 
     reference: str
     name: str
 
 
 def read_extra(file: Path) -> Extra | None:
-    """Return what the file is. None if it is neither a package nor a plugin. Raises UsageError if it is damaged."""
+    """Identify a file as a package or plugin, or return None if it is neither. Raises UsageError if it is invalid."""
     if file.suffix.lower() in (".deb", ".rpm"):
         match = _PACKAGE.fullmatch(file.name.lower())
         if match is None:
@@ -51,7 +51,7 @@ def read_extra(file: Path) -> Extra | None:
 
 
 def _require_package(file: Path, kind: str) -> None:
-    """Raise UsageError unless the file begins like a package of this kind."""
+    """Raise UsageError unless the file starts with the magic bytes of this package format."""
     with file.open("rb") as source:
         begin = source.read(_SHOWN_BYTES)
     if not begin.startswith(_MAGIC[kind]):
@@ -62,13 +62,13 @@ def _require_package(file: Path, kind: str) -> None:
 
 
 class Extras:
-    """The packages and plugins in this home. Each file appears complete or not at all."""
+    """The packages and plugins stored in the state directory. Files are written atomically."""
 
     def __init__(self, images_path: Path) -> None:
         self._root = images_path / "extras"
 
     def keep(self, extra: Extra, file: Path) -> None:
-        """Store the file. A plugin becomes a tar archive that any host can unpack to the folder of its engine."""
+        """Store a package or plugin. A plugin is converted to a tar archive to extract into the engine's directory."""
         target = self._path(extra)
         open_folder(target.parent, PRIVATE)
         with tempfile.TemporaryDirectory(prefix="new.", dir=target.parent) as scratch:
@@ -84,7 +84,7 @@ class Extras:
         return path if path.is_file() else None
 
     def all(self, engine: str) -> tuple[tuple[str, str], ...]:
-        """Return versions and names of all files for this engine."""
+        """Return the version and name of every stored file for this engine."""
         files = sorted(self._root.glob(f"{engine}-*/*"))
         return tuple((file.parent.name.removeprefix(f"{engine}-"), file.name) for file in files if file.is_file())
 
@@ -93,7 +93,7 @@ class Extras:
 
 
 def _pack_plugin(file: Path, name: str, scratch: Path, target: Path) -> None:
-    """Write the plugin as the engine's own installer would lay it out: programs and settings have other folders."""
+    """Pack a plugin in the layout of the engine's installer, with separate directories for programs and settings."""
     plugin = scratch / "plugins" / name
     plugin.parent.mkdir()
     unpack(file, plugin)

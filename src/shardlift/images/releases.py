@@ -1,4 +1,4 @@
-"""Releases that the catalogue lacks. The Maven repository lists them; its list can be incomplete."""
+"""Discovery of releases that the catalog lacks, from the Maven repository's possibly incomplete list."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _VERSION = re.compile("<version>([^<]+)</version>")
 
 
 def listed_releases(engine: EngineKind) -> tuple[Version, ...]:
-    """Return the releases of the engine that the repository lists. Raises DriverError if it lists none."""
+    """Return the engine releases listed in the Maven repository. Raises DriverError if there are none."""
     names: list[str] = []
     with client() as http:
         for url in maven_urls(f"org/{engine}/distribution/integ-test-zip/{engine}/maven-metadata.xml"):
@@ -30,9 +30,10 @@ def listed_releases(engine: EngineKind) -> tuple[Version, ...]:
 
 
 def newer_releases(listed: Iterable[Version], known: Iterable[Version]) -> tuple[Version, ...]:
-    """Return the newest listed release of each minor version, if the catalogue should have it. The newest comes first.
+    """Return the latest patch release of each minor version that the catalog should add, newest first.
 
-    It should, if it has an older release of that minor version, or no minor version of that major that is as new.
+    A release qualifies if it is newer than the catalog's releases of the same minor version or, if there are none, of
+    the same major version.
     """
     known = tuple(known)
     newest = {(release.major, release.minor): release for release in sorted(listed)}

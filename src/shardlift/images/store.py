@@ -1,4 +1,4 @@
-"""The images on this host: archives by digest, engine folders by image id. Each appears complete or not at all."""
+"""Local image storage: archives by digest, and unpacked engines by image ID. Both are created atomically."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ _SPARE_BYTES = 64 * 1024**2
 
 @dataclass(frozen=True, slots=True)
 class UnpackedImage:
-    """An unpacked engine, as the marker in its folder describes it. To start it, nobody needs the catalogue."""
+    """An unpacked engine, as described by its marker file. It can be started without the catalog."""
 
     id: str
     engine: EngineKind
@@ -49,12 +49,12 @@ class UnpackedImage:
 class ImageStore:
     """Archives and unpacked engines under `images_path`.
 
-    Any number of processes may pull and unpack at once. Each image has a lock, and a process that gets it later finds
-    the work done. Nobody ever sees a half-written file, because both steps end with a rename.
+    Multiple processes can pull and unpack concurrently. Each image has a lock, so the work is done only once. Both
+    steps end with a rename, so partial files are never visible.
     """
 
     def __init__(self, images_path: Path, *, cache: Path | None = None) -> None:
-        """`cache`: a folder that may already have archives; by default, SHARDLIFT_IMAGE_CACHE names it."""
+        """Initialize the store. `cache` is a directory of downloaded archives, by default SHARDLIFT_IMAGE_CACHE."""
         self._root = images_path
         named = os.environ.get("SHARDLIFT_IMAGE_CACHE")
         self._cache = cache or (Path(named) if named else None)
@@ -74,7 +74,7 @@ class ImageStore:
         return _marker(self.engine_path(image.id)).get("sha256") == image.sha256
 
     def unpacked(self, image_id: str) -> UnpackedImage:
-        """Return the unpacked engine of this id. Raises DriverError if there is none."""
+        """Return the unpacked image with this ID. Raises DriverError if it is not unpacked."""
         path = self.engine_path(image_id)
         marker = _marker(path)
         if not marker:
@@ -110,7 +110,10 @@ class ImageStore:
         return target
 
     def tar(self, image: Image) -> Path:
-        """Return the verified archive for other hosts, which can unpack only tar archives. Pulls it if necessary."""
+        """Pull the verified archive for remote hosts.
+
+        Raises DriverError for a zip, because they can unpack only tar.
+        """
         archive = self.pull(image)
         if zipfile.is_zipfile(archive):
             raise DriverError(
@@ -120,9 +123,9 @@ class ImageStore:
         return archive
 
     def unpack(self, image: Image) -> Path:
-        """Return the engine folder, and unpack it from the pulled archive if it is missing.
+        """Return the engine directory, unpacking the pulled archive if necessary.
 
-        This verifies the archive's digest once more, because the download may have been long ago.
+        The digest is verified again, because the archive may have been downloaded long ago.
         """
         target = self.engine_path(image.id)
         if self.is_unpacked(image):
@@ -178,7 +181,7 @@ class ImageStore:
 
     @contextmanager
     def _exclusive(self, image: Image) -> Iterator[None]:
-        """Let one process at a time work on an image. Raises DriverError if the disk refuses a write."""
+        """Hold the image's inter-process lock. File system errors are converted to DriverError."""
         name = path_part(image.id, "image")
         try:
             open_folder(self._root)
@@ -201,7 +204,7 @@ class ImageStore:
 
     @contextmanager
     def _scratch(self, image: Image) -> Iterator[Path]:
-        """Make a temporary folder. We hold the image's lock, so any older one belongs to a dead process."""
+        """Yield a temporary directory. The caller holds the image lock, so older ones are stale and are removed."""
         home = self._root / "cache"
         for left in home.glob(f"{image.id}.*.tmp"):
             if "." not in left.name[len(image.id) + 1 : -len(".tmp")]:  # else it belongs to an image with a longer id

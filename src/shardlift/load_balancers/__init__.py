@@ -1,1 +1,1 @@
-"""Traffic hooks: remove a node from the load balancer in front of its cluster, and put it back."""
+"""Traffic hooks, which remove a node from the cluster's load balancer and add it back."""

@@ -1,4 +1,4 @@
-"""A hook that is a program. Shardlift runs it as its own user, without a shell, in a process group of its own."""
+"""A traffic hook that runs a command as Shardlift's user, without a shell, in its own process group."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _CHUNK_BYTES = 16_384
 
 
 class CommandHook(WithoutStatus):
-    """Run `argv` with its placeholders filled in. The program succeeds if it ends with code 0 within `timeout_s`."""
+    """A hook that runs `argv` with placeholders expanded. It must exit with code 0 within `timeout_s`."""
 
     def __init__(self, argv: tuple[str, ...], timeout_s: float) -> None:
         self._argv = argv
@@ -88,7 +88,6 @@ async def _read(process: asyncio.subprocess.Process, tail: bytearray) -> None:
 
 
 async def _ended(process: asyncio.subprocess.Process) -> None:
-    """End the program and everything that it has started."""
     with suppress(ProcessLookupError, PermissionError):
         os.killpg(process.pid, signal.SIGKILL)
     await asyncio.shield(process.wait())

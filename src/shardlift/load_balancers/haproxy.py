@@ -1,7 +1,8 @@
-"""HAProxy, through its runtime API: https://docs.haproxy.org/2.6/management.html#9.3
+"""A client for the HAProxy runtime API: https://docs.haproxy.org/2.6/management.html#9.3
 
-Each connection carries one command as text. HAProxy answers and closes it. To take a node out, we set its server to
-`drain`: requests in progress end normally, and health checks continue, so HAProxy knows when the node works again.
+Each connection carries one text command, and HAProxy closes it after responding. A node is removed by setting its
+server to `drain`: in-flight requests finish normally and health checks continue, so HAProxy detects when the node is
+healthy again.
 """
 
 from __future__ import annotations
@@ -20,14 +21,15 @@ from shardlift.text.remedy import advise
 
 _ANSWER_MAX_BYTES = 8 << 20
 _RUNNING = 2
-# The flags of maintenance and drain. 0x04 (once `disabled` in the file) and 0x40 (named at runtime) stop no traffic.
+# The maintenance and drain flags. 0x04 (originally `disabled` in the configuration) and 0x40 (host name set at runtime)
+# do not stop traffic.
 _OUT_OF_TRAFFIC = 0x3B
 _LOOK_FIRST_S, _LOOK_LAST_S = 0.05, 0.5
 
 
 @dataclass(frozen=True, slots=True)
 class Server:
-    """One line of `show servers state`. `forced`: someone has set its state by hand, for example to `drain`."""
+    """One row of `show servers state`. `forced`: the state was set administratively, for example to `drain`."""
 
     backend: str
     name: str
@@ -46,9 +48,10 @@ class Server:
 
 
 class Haproxy:
-    """`socket`: absolute path or HOST:PORT of a runtime socket with `level admin`. `timeout_s` limits each method.
+    """An HAProxy load balancer, controlled through its runtime socket.
 
-    A node's server is the one with the node's address and HTTP port. If there is none, it is the one with its name.
+    `socket`: the absolute path or HOST:PORT of a socket with `level admin`. `timeout_s` applies to each method. A node
+    is matched to a server by address and HTTP port, or else by name.
     """
 
     def __init__(self, socket: str, backends: tuple[str, ...], timeout_s: float) -> None:
@@ -128,7 +131,7 @@ class Haproxy:
             )
 
     async def _until(self, servers: list[Server], good: Callable[[Server], bool]) -> None:
-        """Wait until HAProxy reports the new state. The caller's time limit ends this."""
+        """Poll until HAProxy reports the expected state. The caller must enforce a timeout."""
         paths, pause_s = {server.path for server in servers}, _LOOK_FIRST_S
         while not all(good(server) for server in await self._servers() if server.path in paths):
             await asyncio.sleep(pause_s)
@@ -184,7 +187,7 @@ async def _all_of(reader: asyncio.StreamReader) -> bytes:
 
 
 def _parsed(answer: str, backend: str) -> list[Server]:
-    """Read `show servers state`: a version, a line with `#` and the names of columns, then one line per server."""
+    """Parse `show servers state` output: a version, a header line starting with `#`, then one line per server."""
     _, mark, table = answer.partition("#")
     head, *lines = table.splitlines() or [""]
     if not mark:

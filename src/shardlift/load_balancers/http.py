@@ -1,4 +1,4 @@
-"""A hook that is an HTTP call."""
+"""A traffic hook that sends an HTTP request."""
 
 from __future__ import annotations
 
@@ -15,15 +15,15 @@ from shardlift.system.deadlines import active_timeout
 
 
 class HttpHook(WithoutStatus):
-    """Send a small JSON document to the hook's URL. The call succeeds with a 2xx answer; it follows no redirects.
+    """A hook that sends a small JSON document to a URL. It requires a 2xx response and does not follow redirects.
 
-    No message contains the answer, the headers, or the path and query of the URL, because they can have secrets.
+    Messages never include the response body, the headers or the URL's path and query, which can contain secrets.
     """
 
     def __init__(
         self, hook: TrafficHook, verify: ssl.SSLContext, transport: httpx.AsyncBaseTransport | None = None
     ) -> None:
-        """`transport`: a test can answer with it, without a network."""
+        """Initialize the hook. Tests can pass `transport` to avoid network access."""
         self._hook = hook
         self._verify = verify
         self._transport = transport
@@ -35,7 +35,7 @@ class HttpHook(WithoutStatus):
         failed = f"the traffic hook {hook.target} did not {action} {node.name}"
         place = address(url)
         try:
-            # The library's timeouts would count a suspension. We close the answer without reading it.
+            # httpx's timeouts would include time spent suspended. The response is closed without being read.
             async with (
                 active_timeout(hook.timeout_s),
                 httpx.AsyncClient(

@@ -1,4 +1,4 @@
-"""Turn a hook's definition into a client of its load balancer."""
+"""Creation of a load balancer client from a traffic hook definition."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from shardlift.model import HookKind, TrafficHook
 
 
 def open_load_balancer(hook: TrafficHook, settings: Settings) -> LoadBalancer:
-    """Return the client for this hook. This sends nothing yet."""
+    """Create the load balancer client for a hook, without connecting."""
     if hook.kind is HookKind.HAPROXY:
         return Haproxy(hook.socket, hook.backends, hook.timeout_s)
     if hook.kind is HookKind.COMMAND:

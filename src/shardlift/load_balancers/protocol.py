@@ -1,4 +1,4 @@
-"""What a load balancer must be able to do for Shardlift."""
+"""The load balancer interface."""
 
 from __future__ import annotations
 
@@ -9,30 +9,30 @@ from shardlift.model import Node, TrafficAction
 
 
 class LoadBalancer(Protocol):
-    """A cluster's load balancer. Each call has a time limit, is safe to repeat, and raises HookError if it fails."""
+    """A cluster's load balancer. Every call has a timeout, is idempotent and raises HookError on failure."""
 
     async def pools(self, node: Node) -> tuple[str, ...] | None:
-        """Return the pools that send clients to the node now. None if the load balancer cannot say."""
+        """Return the pools that currently route traffic to the node, or None if this is not supported."""
 
     async def remove(self, node: Node, pools: tuple[str, ...] | None, *, downtime: bool = False) -> str:
-        """Take the node out of these pools (None: of all). Returns what it did, once the node gets no new requests.
+        """Remove the node from these pools (None for all), and wait until it gets no new requests.
 
-        `downtime`: the last node of a pool may go, too.
+        Returns a description of the action. `downtime`: allow removing the last node of a pool.
         """
 
     async def put_back(self, node: Node, pools: tuple[str, ...] | None) -> str:
-        """Put the node back into these pools. Returns what it did, once the node gets requests again."""
+        """Add the node back to these pools, wait until it gets requests, and return a description of the action."""
 
     async def sessions(self, node: Node) -> int | None:
-        """Count the open and queued requests for the node. None if the load balancer cannot say."""
+        """Return the number of active and queued requests for the node, or None if this is not supported."""
 
 
 class WithoutStatus(ABC):
-    """A load balancer that can remove and return nodes, but cannot report its pools and sessions."""
+    """A load balancer that can remove and restore nodes, but cannot report its pools or sessions."""
 
     @abstractmethod
     async def order(self, node: Node, action: TrafficAction) -> str:
-        """Send the order, and return what it did."""
+        """Remove or restore the node, and return a description of the result."""
 
     async def pools(self, node: Node) -> tuple[str, ...] | None:
         del node

@@ -1,1 +1,1 @@
-"""The host agent, a shell program in `shell/`, and typed calls of its verbs."""
+"""The host agent (a shell script in `shell/`) and typed wrappers for its subcommands, called verbs."""

@@ -1,7 +1,7 @@
-"""Protocol versions of the host agent, and what Shardlift may ask of an installed agent that it cannot replace.
+"""Host agent protocol versions, and the features available with an older agent that Shardlift cannot replace.
 
-Raise `PROTOCOL`, here and in `shell/head.sh`, when Shardlift starts to rely on a new verb or on new behaviour. An agent
-keeps the verbs of earlier protocols, so it can be installed before all servers are updated.
+Increment `PROTOCOL`, here and in `shell/head.sh`, when Shardlift starts to rely on a new verb or new behavior. An agent
+still supports the verbs of earlier protocols, so it can be installed before all servers are updated.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ _RELEASED = {
     "c34546ce4e4525dbfaa7321cd168f71ecb77971d026d6ccb5d0061ad8751487b": 1,  # 3e474f9c
     "5696e2336ee693cc8bb4b78aa163e7c1ce2f26f1b4af996553022bccdb0cac5a": 2,  # 1f3a1b29
 }
-# Before protocol 3, `empty`, `discard` and the cleanup after `settle` delete everything in a guessed directory.
+# Before protocol 3, "empty", "discard" and the cleanup after "settle" delete everything in a guessed directory.
 _FEATURES = (
     (2, "check the next start", "startable rebooted note"),
     (2, "handle rollback data", "keepable keep verify untouched return free"),
@@ -34,13 +34,13 @@ _FEATURES = (
     (4, "explain a failed start", "last-start"),
 )
 REQUIREMENTS = {verb: (protocol, purpose) for protocol, purpose, verbs in _FEATURES for verb in verbs.split()}
-"""The first protocol in which a verb exists and is safe, and what it is for. Protocol 1 has all others."""
+"""The first protocol version that safely supports each verb, and the verb's purpose. Unlisted verbs need version 1."""
 OPTIONAL_VERBS = frozenset({"rebooted", "note", "sandbox-end", "discard", "preflight", "last-start"})
-"""A task continues without these."""
+"""Verbs that are skipped if the agent is too old to support them."""
 
 
 class OutdatedAgentError(DriverError):
-    """The installed agent is too old for this work. Nothing has run on the host."""
+    """The installed agent is too old for the operation. Nothing has run on the host."""
 
     def __init__(self, host: str, purpose: str) -> None:
         update = install_command("shardlift host agent", "shardlift-host", 755, AGENT, host)
@@ -51,7 +51,7 @@ class OutdatedAgentError(DriverError):
 
 
 def read_protocol(version: Answer) -> int:
-    """Return the protocol from the response to `version`, or 0 for an unknown agent."""
+    """Return the protocol number from the agent's version response, or 0 for an unknown agent."""
     reported = version.text("protocol")
     return int(reported) if reported.isdecimal() else _RELEASED.get(version.text("digest"), 0)
 

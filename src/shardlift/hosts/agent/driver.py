@@ -1,4 +1,4 @@
-"""The base class of the drivers for SSH and for this machine. Both let the host agent do the work."""
+"""The base class of the SSH and local drivers, which both delegate to the host agent."""
 
 from __future__ import annotations
 
@@ -22,35 +22,35 @@ from shardlift.system.program import Ended
 
 LOOK_S = 0.2
 _KILLED_S = 10.0
-_SCRIPT_END = 'cat "$HOME/.cache/shardlift/$1/ended"'  # its exit code and its seconds, as `run_script` leaves them
+_SCRIPT_END = 'cat "$HOME/.cache/shardlift/$1/ended"'  # exit code and seconds, written by `run_script`
 _ENDED = (UnitState.STOPPED, UnitState.FAILED)
 
 
 class AgentDriver(Driver):
-    """A driver that calls the host agent. Subclasses say where a node is, how it starts, and how it gets a release."""
+    """A driver that calls the host agent. Subclasses locate nodes, start them and install releases."""
 
     @abstractmethod
     def agent(self, node: Node) -> NodeAgent: ...
 
     @abstractmethod
     def unit(self, node: Node) -> str:
-        """Return what the agent calls the node."""
+        """Return the name by which the host agent identifies the node."""
 
     @abstractmethod
     def settings_files(self, node: Node) -> Collection[str]:
-        """Return the names that the node's file of settings can have."""
+        """Return the possible names of the node's settings file."""
 
     async def read(self, node: Node, name: str) -> bytes | None:
-        """Return a configuration file of the node, None if it does not exist."""
+        """Return the content of a node's configuration file, or None if it does not exist."""
         return await self.agent(node).read(self.unit(node), name)
 
     async def process(self, node: Node) -> ProcessSeen | None:
         return (await self.agent(node).process(self.unit(node))).living
 
     async def stop(self, node: Node, *, timeout_s: float) -> Stopped:
-        """Stop the engine. Only `start` starts it again.
+        """Stop the engine, and keep it stopped until `start` is called.
 
-        So this calls the agent even if the engine has exited. A unit without a process may be about to start one.
+        The agent is called even if the engine has exited, because a unit without a process may be about to start one.
         """
         with limit_pause(STOP_CHECK_VALID_S):
             agent, begun_s, already = self.agent(node), now_s(), await self._has_ended(node)
@@ -76,7 +76,7 @@ class AgentDriver(Driver):
         return (await self.agent(node).process(self.unit(node))).state in _ENDED
 
     async def backup(self, node: Node, *, key: str) -> Backup:
-        """Back up the files. Raises DriverError if the engine would not start again with its settings."""
+        """Back up the configuration. Raises DriverError if the settings would prevent the engine from restarting."""
         for name in self.settings_files(node):
             if (own := await self.read(node, name)) is not None:
                 await asyncio.to_thread(SettingsFile, own, name)
@@ -86,11 +86,11 @@ class AgentDriver(Driver):
         return await self.agent(node).backup(key, self.unit(node))
 
     async def find_replaced_version(self, node: Node) -> str:  # noqa: ARG002
-        """Return the version that the node ran before the task if another one is installed, or else ""."""
+        """Return the version that the node ran before the task if a different one is installed, otherwise ""."""
         return ""
 
     async def remove_bootstrap(self, node: Node, image: Image, *, key: str) -> list[Change]:
-        """Remove the initial masters from the settings of a node that starts empty, and return the change, if any."""
+        """Remove the initial master nodes setting from a node that starts without data. Return the change, if any."""
         file = f"{image.engine}.yml"
         change = without_bootstrap(await self.read(node, file) or b"", file)
         if change.diff:

@@ -1,4 +1,4 @@
-"""Keeps what the old version needs, and returns to it, through the host agent. `shell/kept.sh` does the work."""
+"""Saving and restoring of rollback data through the host agent (see `shell/kept.sh`)."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _WORKED_S = 3600.0
 
 
 class AgentKeeper(AgentDriver, Keeper):
-    """A `Keeper` for nodes of both kinds: systemd units, and folders on this machine."""
+    """A `Keeper` for both systemd units and local nodes."""
 
     async def keep_problems(self, nodes: Collection[Node]) -> Mapping[str, str]:
         async def problem(node: Node) -> str:
@@ -37,7 +37,7 @@ class AgentKeeper(AgentDriver, Keeper):
         return {node.name: text for node, text in zip(nodes, await on_each(nodes, problem), strict=True) if text}
 
     def _need_package(self, answer: Answer) -> None:
-        """Raise DriverError if the host lacks its present package, and Shardlift cannot send it."""
+        """Raise DriverError if the host lacks its current package and Shardlift cannot upload it."""
 
     async def keep_release(self, node: Node, *, key: str) -> None:
         await self._kept("keep", key, node, "release")
@@ -55,7 +55,7 @@ class AgentKeeper(AgentDriver, Keeper):
         words = ("return", key, node, hashlib.sha256(attempt.encode()).hexdigest())
         try:
             await self._kept(*words)
-        except HostUnreachableError:  # the installation may have used up the agent's patience with a reboot
+        except HostUnreachableError:  # the installation may have used up the retry period that allows for a reboot
             await self._kept(*words)
 
     async def free_kept(self, node: Node, *, key: str) -> None:
@@ -67,5 +67,5 @@ class AgentKeeper(AgentDriver, Keeper):
 
 
 def rollback_key(key: str, node: Node) -> str:
-    """Return the key of a node's rollback data. It includes the node, so no node ever gets the files of another."""
+    """Return the key of a node's rollback data. It depends on the node ID, so nodes never get each other's files."""
     return f"{path_part(key, 'key')}-{hashlib.sha256(node.id.encode()).hexdigest()[:8]}"

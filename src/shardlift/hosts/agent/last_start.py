@@ -1,4 +1,4 @@
-"""Explains a failed start from the records that the host agent collects (`shell/last_start.sh`). Pure."""
+"""Diagnosis of a failed start from the records that `shell/last_start.sh` collects. Performs no I/O."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from shardlift.text.log_cause import Exit, explain_exit, shorten
 from shardlift.text.log_entries import select_recent
 from shardlift.text.log_secrets import mask_passwords
 
-TAIL_LINES = 200  # of the log and of the journal, from an earlier agent
+TAIL_LINES = 200  # how many log and journal lines to request from an older agent
 _SETUP_STATUSES = range(200, 246)  # systemd could not set up the process, such as 203/EXEC or 217/USER
 _ENGINE_RESULTS = frozenset({"", "success", "exit-code", "signal", "core-dump", "oom-kill", "start-limit-hit"})
 _UNIT_PREFIX = re.compile(r"^[\w@.-]{1,250}\.service: ")
@@ -24,7 +24,7 @@ _JOURNAL_EXIT = re.compile(r"process exited, code=(\w{1,9}), status=(\d{1,3})")
 
 @dataclass(frozen=True, slots=True)
 class JournalEntry:
-    """`is_output`: a process of the unit has printed it. Otherwise systemd has logged it."""
+    """A systemd journal entry. `is_output` is true for process output, and false for systemd's own messages."""
 
     message: str
     time_s: float
@@ -52,7 +52,7 @@ class JournalEntry:
 
 
 def explain_unit_start(answer: Answer) -> str:
-    """Return why the last start of a systemd unit failed, or an empty text. `answer` is that of `last-start`."""
+    """Return why a systemd unit failed to start, given the agent's "last-start" response. Empty if unknown."""
     journal = _select_last_start(_parse_journal(answer), restarted=answer.text("restarts") not in {"", "0"})
     started_s = journal[0].time_s if journal else number(answer.text("started_at_s")) or 0
     # The journal comes first, because after an automatic restart the unit's properties describe the next attempt.
@@ -67,7 +67,7 @@ def explain_unit_start(answer: Answer) -> str:
     if never_ran or result not in _ENGINE_RESULTS or ended.status in _SETUP_STATUSES:
         messages = [entry.message for entry in journal if not entry.is_output and not entry.announces_start]
         return _quote_systemd(messages or [f"result {result}, exit status {status}"])
-    # What follows the exit is from leftover processes, unless journald has read all the output late.
+    # Output after the exit comes from leftover processes, unless journald read all of the output late.
     before_exit = takewhile(lambda entry: "EXIT_CODE" not in entry.fields, journal)
     console = _select_output(before_exit) or _select_output(journal)
     crash = _read_lines(answer, "crash") if _is_after(answer.text("crash_modified_s"), started_s) else []
@@ -77,7 +77,7 @@ def explain_unit_start(answer: Answer) -> str:
 
 
 def explain_local_start(answer: Answer) -> str:
-    """Return why the engine of a local node has exited, or an empty text."""
+    """Return why a local node's engine exited, or an empty string if unknown."""
     status = answer.text("status")
     ended = Exit(int(status) if status.isdecimal() else None)
     oom_killed = ended.signal_name == "SIGKILL" and bool(answer.text("kernel"))
@@ -85,22 +85,25 @@ def explain_local_start(answer: Answer) -> str:
 
 
 def explain_copy(answer: Answer) -> str:
-    """Return why the copy of a node failed in a sandbox. The agent adds its output unless it knows the cause itself."""
+    """Return why a sandboxed copy of a node failed.
+
+    The agent sends the console output unless it has determined the cause itself.
+    """
     status, console = answer.text("status"), _read_lines(answer, "console")
     cause = explain_exit(Exit(int(status) if status.isdecimal() else None), console) if console else ""
     return cause or mask_passwords(answer.text("cause"))
 
 
 def explain_log_tail(unit: str, result: str, log: Sequence[str]) -> str:
-    """Return the cause from what an earlier agent reports: the end of the engine's log, and then of the journal.
+    """Return the cause of a failed start from an older agent's output: the engine log tail, then the journal tail.
 
-    Neither has a boundary or a field, so this goes by the prefixes of systemd's messages.
+    The output has no separator or structured fields, so systemd's messages are recognized by their prefixes.
     """
     failures = [at for at, line in enumerate(log) if line.startswith(f"{unit}: Failed with result")]
     if failures and any(line.startswith(f"{unit}: Scheduled restart") for line in log[failures[-1] :]):
-        log, result = log[: failures[-1] + 1], ""  # Restart= has begun the next attempt
+        log, result = log[: failures[-1] + 1], ""  # Restart= has started the next attempt
     starts = [at for at, line in enumerate(log) if line.startswith(("Starting ", "Started "))]
-    if result == "success" and failures and failures[-1] > max(starts, default=0):  # this start has run nothing
+    if result == "success" and failures and failures[-1] > max(starts, default=0):  # this start ran no process
         return _quote_systemd(log[-1:])
     first = max((*starts, *(failures[-2:-1] if result == "resources" else ())), default=-1) + 1
     earlier, journal = log[:first], log[first:]
@@ -126,7 +129,7 @@ def _parse_journal(answer: Answer) -> list[JournalEntry]:
 
 
 def _select_last_start(journal: Sequence[JournalEntry], *, restarted: bool) -> Sequence[JournalEntry]:
-    """Return the entries of the last start. If Restart= has started the unit again, those of the last failed one."""
+    """Return the journal entries of the last start, or of the last failed start after an automatic restart."""
     stops = [at for at, entry in enumerate(journal) if entry.confirms_stop]
     journal = journal[stops[-1] + 1 :] if stops else journal
     systemd = [entry for entry in journal if not entry.is_output]
@@ -147,14 +150,14 @@ def _find_field(journal: Sequence[JournalEntry], name: str) -> str:
 
 
 def _quote_systemd(messages: Sequence[str]) -> str:
-    """Return the first message, which has the cause, and the one with the exit status."""
+    """Join systemd's first message, which contains the cause, with the one that reports the exit status."""
     chosen = dict.fromkeys((messages[0], *filter(_JOURNAL_EXIT.search, messages)))
     bare = (_UNIT_PREFIX.sub("", message).rstrip(".") for message in chosen)
     return shorten(f"systemd: {'; '.join(bare)}")
 
 
 def _build_exit(code: str, status: str, *, out_of_memory: bool) -> Exit:
-    """`code`: how the process ended, as a word of the journal or as the number in ExecMainCode."""
+    """Convert systemd's exit information. `code` is the exit type: its journal name or its ExecMainCode number."""
     if not status.isdecimal() or code == "0":
         return Exit(None, out_of_memory)
     if code in {"exited", "1"}:
@@ -167,5 +170,5 @@ def _read_lines(answer: Answer, name: str) -> list[str]:
 
 
 def _is_after(text: str, started_s: float) -> bool:
-    """Return whether the text begins with a time, in seconds since 1970, that is not before the start."""
+    """Return whether the text starts with a Unix timestamp at or after `started_s`."""
     return (number(text.partition(" ")[0]) or -1) >= started_s

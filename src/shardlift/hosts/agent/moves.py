@@ -1,6 +1,6 @@
-"""Typed calls of the verbs of the host agent that move a node to another host.
+"""Typed wrappers for the host agent verbs that move a node to another host.
 
-The verbs are in `moves.sh`, `spare.sh` and `settle.sh` of `shell/`.
+The verbs are implemented in `moves.sh`, `spare.sh` and `settle.sh` under `shell/`.
 """
 
 from __future__ import annotations
@@ -13,12 +13,15 @@ from shardlift.text.printed import printable
 
 PIECE_BYTES = 2 * 1024**2  # as in shell/moves.sh
 Row = Sequence[str]
-"""A line of a question or an answer: its name, and its values."""
+"""One line of an agent request or response: a name followed by its values."""
 
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """A folder of a node. `kind`: data, repo or other. `mount` and `system`: where and what its file system is."""
+    """A directory that a node uses.
+
+    `kind`: data, repo or other. `mount`, `system`: the mount point and type of its file system.
+    """
 
     kind: str
     path: str
@@ -29,12 +32,15 @@ class Place:
 
 @dataclass(frozen=True, slots=True)
 class Footprint:
-    """What a node has on its host, and needs of another one.
+    """The resources that a node uses on its current host and requires on a new one.
 
-    `account`: its user, uid, group and gid. `owners`: ("user" or "group", name) of its files, and its other groups.
-    `needs`: programs and files that do not move with it. `stays`: its files that nobody may read for the move.
-    `map_count`: vm.max_map_count, unless a file that moves sets it. `certificates`: by the name in the settings, the
-    real path and the certificate in base64, which is empty if unknown. `mentions`: files that name the host's address.
+    `account`: its user, UID, group and GID.
+    `owners`: ("user" or "group", name) for the owners of its files and for its supplementary groups.
+    `needs`: required programs and files that are not moved.
+    `stays`: files that the move is not permitted to read.
+    `map_count`: vm.max_map_count, unless one of the moved files sets it.
+    `certificates`: the real path and the base64 certificate (empty if unknown), by the file name in the settings.
+    `mentions`: files that contain the host's address.
     """
 
     account: tuple[str, ...]
@@ -50,10 +56,11 @@ class Footprint:
 
 @dataclass(frozen=True, slots=True)
 class PathSeen:
-    """What the engine's user will find at a path of a spare host. `last`: the last part of it that this user reaches.
+    """The state of a path on a spare host, as seen by the engine's user.
 
-    `state`: writable; readonly; adoptable, which is readonly until root gives it away; missing; locked, which is
-    missing where neither root nor this user may create it; closed, if the user cannot enter `last`; or unknown.
+    `last`: the deepest part of the path that the user can reach.
+    `state`: writable, readonly, adoptable (read-only until root changes the owner), missing, locked (missing, and
+    neither root nor the user may create it), closed (the user cannot enter `last`) or unknown.
     """
 
     state: str
@@ -65,10 +72,12 @@ class PathSeen:
 
 @dataclass(frozen=True, slots=True)
 class SpareSeen:
-    """A host before a node moves there. `address`: as the other nodes see it. `engines`: units of those that run.
+    """The state of a spare host before a node moves to it.
 
-    The last four answer the questions of `survey`. `certificates`: in base64 by path, empty if it needs a password.
-    `resolves`: names with each of their addresses.
+    `address`: its address as seen by the other nodes. `engines`: the units of running engines.
+
+    The last four fields hold the results of the survey queries. `certificates`: base64 certificates by path, empty if
+    password-protected. `resolves`: (host name, address) pairs.
     """
 
     address: str
@@ -85,7 +94,7 @@ class SpareSeen:
 
 @dataclass(frozen=True, slots=True)
 class Piece:
-    """A tar archive with files of a node. `kind`: config, plugins, bin, system or linked."""
+    """A tar archive of node files. `kind`: config, plugins, bin, system or linked."""
 
     kind: str
     name: str
@@ -95,7 +104,7 @@ class Piece:
 
 class MoveAgent(NodeAgent):
     async def footprint(self, unit: str, questions: Iterable[Row]) -> Footprint:
-        """Return what the node needs of a host. Questions: `certificate FILE ADDRESS:PORT` and `mentions ADDRESS`."""
+        """Return the node's host requirements. Queries: `certificate FILE ADDRESS:PORT` and `mentions ADDRESS`."""
         answer = Answer(await self._call("footprint", unit, stdin=_lines(questions), timeout_s=300))
         members = (("group", name) for name in answer.texts("member"))
         return Footprint(
@@ -111,9 +120,9 @@ class MoveAgent(NodeAgent):
         )
 
     async def survey(self, peer: str, folder: str, questions: Iterable[Row] = ()) -> SpareSeen:
-        """Return what a spare host has. `folder`: where the data of the node will be.
+        """Inspect a spare host, given the node's future data directory.
 
-        Questions: `account` as in a footprint, and then `path`, `certificate`, `user`, `group` and `name`.
+        Queries: first "account", as in `Footprint`, then "path", "certificate", "user", "group" and "name".
         """
         answer = Answer(await self._call("survey", peer, folder, stdin=_lines(questions), timeout_s=120))
         return SpareSeen(
@@ -130,7 +139,10 @@ class MoveAgent(NodeAgent):
         )
 
     async def pack(self, key: str, unit: str) -> tuple[tuple[Row, ...], tuple[Piece, ...]]:
-        """Return what makes the node, besides engine and data: the lines that `settle` needs, and the pieces."""
+        """Archive the node's files, except for the engine and its data.
+
+        Return the rows for `settle` and the archives.
+        """
         printed = await self._call("pack", key, unit, timeout_s=1800)
         rows = (line.split("\t") for line in printed.decode(errors="replace").split("\n") if line)
         pieces = tuple(
@@ -139,34 +151,34 @@ class MoveAgent(NodeAgent):
         return tuple(row for row in rows if row[0] != "piece"), pieces
 
     async def packed(self, key: str, unit: str, sha256: str, part: int) -> bytes:
-        """Return this part of a piece: PIECE_BYTES, or fewer for the last one."""
+        """Return one part of an archive. Every part except the last has a size of `PIECE_BYTES`."""
         return await self._call("packed", key, unit, sha256, str(part), timeout_s=300)
 
     async def settle(self, key: str, unit: str, package: str, version: str, rows: Iterable[Row]) -> None:
-        """Install a staged package on a spare host, with the node's files. The engine stays down.
+        """Install a staged package and the node's files on a spare host, without starting the engine.
 
-        `rows`: those of `pack`, `piece KIND NAME FILE` for each piece that the host has received as FILE, and
-        `own NAME` for each certificate and key. If the host has a file of its own there, that one stays.
+        `rows`: the rows from `pack`, `piece KIND NAME FILE` for each archive that was uploaded as FILE, and `own NAME`
+        for each certificate and key. A certificate or key that already exists on the host is not overwritten.
         """
         await self._call("settle", key, unit, package, version, stdin=_lines([*rows, ["end"]]), timeout_s=1800)
 
     async def set_enabled(self, key: str, unit: str, *, enabled: bool) -> None:
-        """Say whether the node lives on this host from now on."""
+        """Enable or disable the node on this host."""
         await self._call("enabled", key, unit, "yes" if enabled else "no")
 
     async def confirm_data_paths(self, key: str, unit: str, node_id: str) -> None:
-        """Prove and store the node's data paths. Raises DriverError without proof, or if they cannot be emptied."""
+        """Verify and record the node's data paths. Raises DriverError if they cannot be verified or emptied."""
         await self._call("data-paths", key, unit, stdin=node_id.encode(), timeout_s=300)
 
     async def empty(self, key: str, unit: str) -> None:
-        """Put the data of the stopped node aside, once per key."""
+        """Move the stopped node's data aside, at most once per key."""
         await self._call("empty", key, unit, timeout_s=300)
 
     async def discard(self, key: str, unit: str) -> None:
-        """Delete what `empty` has put aside."""
+        """Delete the old data that was moved aside for this key."""
         await self._call("discard", key, unit, timeout_s=1800)
 
 
 def _lines(rows: Iterable[Row]) -> bytes:
-    """Return the rows for the agent. No value can become a second value or line, and none is empty."""
+    """Encode rows as tab-separated lines. Values are sanitized so that none is empty or contains a separator."""
     return "".join("\t".join(printable(value) or "?" for value in row) + "\n" for row in rows).encode()

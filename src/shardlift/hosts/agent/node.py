@@ -1,4 +1,4 @@
-"""Typed calls of the verbs of the host agent that work for each node: a systemd unit, or a folder on this machine."""
+"""Typed wrappers for the host agent verbs that apply to both systemd units and local nodes."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ _PAUSE_S = 2.0
 
 
 class UnitState(StrEnum):
-    """Whether an engine runs. A unit that waits for its start is `starting`."""
+    """The state of an engine's unit. A unit with a pending start counts as starting."""
 
     RUNNING = "running"
     STARTING = "starting"
@@ -44,9 +44,8 @@ class UnitState(StrEnum):
 class UnitProcess:
     """The engine process of a unit.
 
-    `pid` is 0 without a process. `started_at_s` is in seconds since 1970, None if the unit never ran.
-
-    `result` is systemd's word for the last end, such as `success`, `exit-code`, `signal` or `oom-kill`.
+    `pid` is 0 if there is no process. `started_at_s` is a Unix timestamp, or None if the unit has never run. `result`
+    is systemd's result for the last run, such as "success", "exit-code", "signal" or "oom-kill".
     """
 
     state: UnitState
@@ -61,15 +60,15 @@ class UnitProcess:
 
 @cache
 def joined(*parts: str) -> bytes:
-    """Return the program that consists of these files of `shell/`."""
+    """Concatenate the named files from `shell/` into one script."""
     text = b"\n".join((resources.files(__package__) / "shell" / f"{part}.sh").read_bytes() for part in parts)
     return text.replace(b"@DATA_ENTRIES@", " ".join(DATA_ENTRIES).encode())
 
 
 class NodeAgent(ABC):
-    """Calls the host agent for one host. Each call is idempotent.
+    """A client for the agent on one host. All calls are idempotent.
 
-    All calls raise DriverError with cause and remedy, and HostUnreachableError if the result is unknown.
+    Calls raise DriverError with a cause and remedy, or HostUnreachableError if the outcome is unknown.
     """
 
     silent_s = 0.0
@@ -79,7 +78,7 @@ class NodeAgent(ABC):
 
     @property
     def patient(self) -> Self:
-        """The same agent, but it repeats a call for up to a minute while the host does not answer."""
+        """A copy of this agent that retries calls for up to a minute while the host is unreachable."""
         other = copy.copy(self)
         other.silent_s = _SILENT_S
         return other
@@ -88,9 +87,9 @@ class NodeAgent(ABC):
         return Answer(await self._call("process", unit)).process()
 
     async def backup(self, key: str, unit: str, running: str = "") -> Backup:
-        """Save the configuration folder. It stays as it is once `install` or `write` has this key.
+        """Back up the configuration directory. The backup is frozen by the first installation or write with this key.
 
-        `running`: the version that the node runs, if it is no longer the installed one.
+        `running`: the node's running version, if it is no longer the installed one.
         """
         answer = Answer(await self._call(*for_running(running), "backup", key, unit, timeout_s=300))
         return Backup(answer.text("digest"), answer.texts("file"), answer.plugins(), answer.texts("link"))
@@ -99,7 +98,7 @@ class NodeAgent(ABC):
         return Answer(await self._call("plugins", unit)).plugins()
 
     async def stop(self, unit: str) -> None:
-        """Begin to stop the engine. `process` says when it has stopped."""
+        """Request an engine shutdown without waiting. Poll the process state to detect completion."""
         await self._call("stop", unit)
 
     async def kill(self, unit: str) -> None:
@@ -107,33 +106,33 @@ class NodeAgent(ABC):
         await self._call("kill", unit)
 
     async def read(self, unit: str, name: str) -> bytes | None:
-        """Return a file of the configuration folder, None if there is no such file."""
+        """Return a file from the configuration directory, or None if it does not exist."""
         return await self._read("read", unit, name)
 
     async def saved(self, key: str, unit: str, name: str) -> bytes | None:
-        """Return a file of the backup, None if it has no such file."""
+        """Return a file from the backup, or None if it does not exist."""
         return await self._read("saved", key, unit, name)
 
     async def write(self, key: str, unit: str, name: str, content: bytes) -> None:
-        """Replace a file of the configuration folder at once. It keeps its owner and mode. Requires a backup."""
+        """Atomically replace a configuration file, preserving its owner and mode. Requires a backup."""
         await self._call("write", key, unit, name, hashlib.sha256(content).hexdigest(), stdin=content)
 
     async def log(self, unit: str, lines: int) -> tuple[str, ...]:
-        """Return the last lines of the engine's log, and then those of the journal, without passwords."""
+        """Return the tail of the engine log followed by the tail of the journal, with passwords masked."""
         printed = await self._call("log", unit, str(lines))
         return tuple(map(mask_passwords, printed.decode(errors="replace").splitlines()))
 
     async def ask(self, *words: str, timeout_s: float = _CALL_S) -> Answer:
-        """Run a verb that has no method of its own."""
+        """Run an agent subcommand that has no dedicated method, and parse its output."""
         return Answer(await self._call(*words, timeout_s=timeout_s))
 
     async def as_user(self, argv: Sequence[str], stdin: bytes = b"") -> Completed:
-        """Run a command beside the agent, as the user that logs in."""
+        """Run a command directly on the host as the login user."""
         return await self._heard(lambda: self.host.run(argv, stdin=stdin, timeout_s=_CALL_S))
 
     @abstractmethod
     async def _run(self, words: Sequence[str], stdin: bytes, timeout_s: float) -> Completed:
-        """Run a verb once."""
+        """Run an agent subcommand once, without retries."""
 
     async def _read(self, *words: str) -> bytes | None:
         ended = await self._heard(lambda: self._run(words, b"", _CALL_S))
@@ -157,12 +156,12 @@ class NodeAgent(ABC):
 
 
 def for_running(version: str) -> tuple[str, ...]:
-    """Return the arguments that make the next verb save this version instead of the installed one, if any."""
+    """Return the arguments that make the agent save `version`, if given, instead of the installed version."""
     return ("running", version) if version else ()
 
 
 def require_success(host: str, ended: Completed) -> bytes:
-    """Return the output of a verb, or raise DriverError with the agent's cause and remedy."""
+    """Return the output of an agent call, or raise DriverError with the cause and remedy that it reported."""
     if ended.code == 0:
         return ended.stdout
     lines = ended.stderr.splitlines()
@@ -177,14 +176,14 @@ def require_success(host: str, ended: Completed) -> bytes:
 
 
 def with_tool_error(cause: str, output: Sequence[str]) -> str:
-    """Append what the failed tool printed just before the agent reported the cause."""
+    """Append the last output lines of the failed tool to the agent's error message."""
     before = (line.strip() for line in takewhile(lambda line: not line.startswith(CAUSE), output))
     lines = [line[:_TOOL_LINE_MAX] for line in before if line and line not in cause and not line.startswith("sudo:")]
     return f"{cause} ({'; '.join(lines[-_TOOL_LINES:])})" if lines else cause
 
 
 class Answer:
-    """The output of a verb. Each line has a name and its values, separated by tabs."""
+    """The parsed output of an agent call. Each line contains a name and its values, separated by tabs."""
 
     def __init__(self, stdout: bytes) -> None:
         self._lines = [line.split("\t") for line in stdout.decode(errors="replace").split("\n") if line]
@@ -193,7 +192,7 @@ class Answer:
         return [values for found, *values in self._lines if found == name]
 
     def row(self, name: str, length: int) -> list[str]:
-        """Return the first line of this name. Missing values are empty."""
+        """Return the values of the first row with this name, padded with empty strings to `length`."""
         return [*next(iter(self.rows(name)), ()), *[""] * length][:length]
 
     def text(self, name: str) -> str:

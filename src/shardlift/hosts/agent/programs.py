@@ -1,4 +1,4 @@
-"""Finds the programs that a host lacks. This does not use the host agent, which can be old or unable to run."""
+"""Detection of missing programs on a host. Bypasses the host agent, which may be outdated or unable to run."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ done"""
 
 
 class MissingProgramsError(DriverError):
-    """The host lacks programs that this work needs."""
+    """The host lacks programs that the operation requires."""
 
     def __init__(self, host: str, missing: MissingPrograms, purposes: Purpose) -> None:
         names = missing.select(purposes)
@@ -24,6 +24,9 @@ class MissingProgramsError(DriverError):
 
 
 async def find_missing_programs(agent: NodeAgent, kind: str) -> MissingPrograms:
-    """`kind`: the installation type, or "" for the programs that all types use."""
+    """Return the programs that the host lacks.
+
+    `kind`: the installation type, or "" to check only the programs that all types use.
+    """
     result = await agent.as_user(["sh", "-c", _LIST_ABSENT, "sh", *sorted({*PROGRAMS, *PACKAGE_MANAGERS})])
     return MissingPrograms.from_absent(Answer(require_success(agent.host.name, result)).texts("absent"), kind)

@@ -1,4 +1,4 @@
-"""Typed calls of the host agent for nodes that systemd runs. `shell/head.sh` describes its verbs."""
+"""The host agent client for nodes managed by systemd. `shell/head.sh` documents the agent's verbs."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ from shardlift.text.printed import printable
 from shardlift.text.remedy import advise
 
 PART_BYTES = 16 * 1024**2  # as in shell/files.sh
-_REHEARSED_S = 660.0  # the agent waits 300 s for another one, unpacks a package, and gives up after 240 s
+_REHEARSED_S = 660.0  # up to 300 s waiting for another rehearsal, then unpacking, then up to 240 s
 # /run belongs to root, and is empty after a reboot.
 _UPLOAD = """umask 077 && mkdir -p "${1%/*}" && cat >"$1.new" || exit
 test "$(sha256sum <"$1.new" | cut -c 1-64)" = "$2" && mv "$1.new" "$1" || exit 1"""
@@ -48,7 +48,7 @@ _SECONDS = {"us": 1e-6, "ms": 1e-3, "s": 1, "min": 60, "h": 3600, "d": 86_400, "
 
 
 class JobState(StrEnum):
-    """The state of a package installation. `interrupted`: the host rebooted, or something killed it; begin it again."""
+    """The state of a package installation. One that was interrupted by a reboot or a kill must be restarted."""
 
     NONE = "none"
     RUNNING = "running"
@@ -59,9 +59,10 @@ class JobState(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class EngineFound:
-    """A running engine and its installation. `kind`: deb, rpm, archive or container; a container has no other values.
+    """A running engine and its installation.
 
-    `version` is the one that runs. `unit` is empty if a person started it.
+    `kind`: deb, rpm, archive or container. For a container, all other fields are empty. `version` is the running
+    version. `unit` is empty if the engine was started manually.
     """
 
     kind: str
@@ -77,8 +78,8 @@ class EngineFound:
 class Installation:
     """The progress of a package installation.
 
-    `version` is set once it is done. `failure` and `remedy` are empty unless it failed. `incomplete`: it has left a
-    mix of two releases.
+    `version` is set on completion. `failure` and `remedy` are empty unless it failed. `incomplete`: it left a mix of
+    two releases behind.
     """
 
     state: JobState
@@ -91,14 +92,13 @@ class Installation:
 
 @dataclass(slots=True)
 class _Selection:
-    """The agent that a host uses. `command` is empty until Shardlift has looked for one."""
+    """The agent selected for a host. `command` is empty until one has been selected."""
 
     command: tuple[str, ...] = ()
     protocol: int = PROTOCOL
 
 
 def program() -> bytes:
-    """Return the text of the host agent."""
     return joined(*PARTS.split())
 
 
@@ -108,23 +108,23 @@ def digest() -> str:
 
 
 class HostAgent(MoveAgent):
-    """The host agent of one machine with systemd."""
+    """A client for the agent on a systemd host."""
 
     def __init__(self, host: Host) -> None:
         super().__init__(host)
-        self._selected = _Selection()  # `patient` shares it
+        self._selected = _Selection()  # shared with the copy that `patient` returns
 
     async def find(self, pid: int) -> EngineFound:
-        """Return the installation of a running engine. `pid` as the engine itself reports it, also in a container."""
+        """Return the installation of a running engine, given the PID that it reports (which may be container-local)."""
         answer = Answer(await self._call("find", str(pid)))
         return EngineFound(**{name: answer.text(name) for name in EngineFound.__slots__})
 
     async def inspect(self, unit: str) -> HostReport:
-        """Return what an upgrade would meet. Refreshes the host's package index, and changes nothing else."""
+        """Collect the host facts that affect an upgrade. The only side effect is a package index refresh."""
         return await self._read_report("inspect", unit, timeout_s=300)
 
     async def startable(self, unit: str) -> HostReport:
-        """Return only what the next start would meet. Asks no package source, and changes nothing."""
+        """Collect only the host facts that affect the next start. Read-only, and queries no package repository."""
         return await self._read_report("startable", unit, timeout_s=60)
 
     async def _read_report(self, verb: str, unit: str, *, timeout_s: float) -> HostReport:
@@ -132,14 +132,14 @@ class HostAgent(MoveAgent):
             report = _report(Answer(await self._call(verb, unit, timeout_s=timeout_s)), unit)
         except HostUnreachableError:
             raise
-        except DriverError:  # without its basic programs, the agent reports a wrong cause
+        except DriverError:  # the agent reports a misleading cause if basic programs are missing
             await self.require_programs(Purpose.BASIC)
             raise
         missing = await find_missing_programs(self, report.installed.kind)
         return self._with_limits(replace(report, missing_programs=missing))
 
     async def require_programs(self, purposes: Purpose, kind: str = "") -> None:
-        """Raise MissingProgramsError unless the host has the programs for this work and this installation type."""
+        """Raise MissingProgramsError unless the host has the programs for these purposes and installation type."""
         missing = await find_missing_programs(self, kind)
         if missing.select(purposes):
             raise MissingProgramsError(self.host.name, missing, purposes)
@@ -152,7 +152,10 @@ class HostAgent(MoveAgent):
         return replace(report, cannot_empty=(error.message, str(error.remedy)))
 
     async def require_current(self, purpose: str) -> None:
-        """Raise OutdatedAgentError unless the agent has SAFE_PROTOCOL. `purpose` completes `too old to`."""
+        """Raise OutdatedAgentError unless the agent supports `SAFE_PROTOCOL`.
+
+        `purpose` completes the message "too old to ...".
+        """
         await self._call("version")
         if self._selected.protocol < SAFE_PROTOCOL:
             raise OutdatedAgentError(self.host.name, purpose)
@@ -161,29 +164,32 @@ class HostAgent(MoveAgent):
         return _installed(Answer(await self._call("installed", unit)))
 
     async def require_restorable(self, unit: str, running: str) -> None:
-        """Raise DriverError if programs or plugins of the running version, which is no longer installed, are lost."""
+        """Raise DriverError if the programs or plugins of a running but uninstalled version cannot be restored."""
         await self._call(*for_running(running), "restorable", unit)
 
     async def data_folders(self, unit: str) -> tuple[str, ...]:
         return Answer(await self._call("installed", unit)).texts("data")
 
     async def stage(self, package: str, version: str) -> None:
-        """Download and verify the package from the host's own source. Installs nothing, and needs no stopped node."""
+        """Download and verify a package from the host's own repository, without installing it.
+
+        The node may be running.
+        """
         await self._call("stage", package, version, timeout_s=3600)
 
     async def receive(self, package: str, version: str, file: str, part: int, content: bytes) -> None:
-        """Store this part of a file (PART_BYTES; the last one may be shorter). They come in order, from 0 on.
+        """Upload one part of a file. Parts must be sent in order, starting at 0.
 
-        `file`: deb, rpm, tar for an archive, or the name of a plugin.
+        Every part except the last has a size of `PART_BYTES`. `file`: deb, rpm, tar (for an archive) or a plugin name.
         """
         await self._call("receive", package, version, file, str(part), stdin=content, timeout_s=600)
 
     async def received(self, package: str, version: str, file: str, sha256: str) -> None:
-        """Verify the file. From now on, it is staged."""
+        """Verify the checksum of an uploaded file and mark it as staged."""
         await self._call("received", package, version, file, sha256, timeout_s=300)
 
     async def packaged(self, unit: str, package: str, version: str, name: str) -> bytes | None:
-        """Return a configuration file as a staged or installed release brings it, None if it has no such file."""
+        """Return a configuration file as shipped in a staged or installed release, or None if it has no such file."""
         return await self._read("packaged", unit, package, version, name)
 
     async def rehearse(
@@ -196,16 +202,17 @@ class HostAgent(MoveAgent):
         metadata: bool = True,
         overrides: Mapping[str, str] | None = None,
     ) -> Rehearsal:
-        """Start a copy of the node with the staged or the installed version, and end it. `files` replace its own.
+        """Test-start a copy of the node with the staged or installed version, then stop it.
 
-        `metadata`: it gets a fresh copy of the node's metadata. Otherwise its data folders are empty.
-        `overrides`: settings for the copy only. If they are None, or the agent is older, it limits the caches itself.
+        `files`: replacements for the node's own files.
+        `metadata`: whether to give it a fresh copy of the node's metadata instead of empty data directories.
+        `overrides`: settings for the copy only. If None, or if the agent is older, the agent limits the caches itself.
         """
         words = ("rehearse", unit, package, version, "yes" if metadata else "no")
         return await self._rehearse(words, files, overrides)
 
     async def rehearse_rollback(self, key: str, unit: str, overrides: Mapping[str, str] | None = None) -> Rehearsal:
-        """Like `rehearse`, with the release, the configuration and the metadata in the rollback data of this key."""
+        """Test-start a copy of the node from the release, configuration and metadata in its rollback data."""
         return await self._rehearse(("rehearse-rollback", key, unit), {}, overrides)
 
     async def _rehearse(
@@ -225,25 +232,25 @@ class HostAgent(MoveAgent):
         )
 
     async def relay(self, *words: str, stdin: bytes, timeout_s: float) -> bytes:
-        """Run a verb of the sandbox, and return all that it prints."""
+        """Run one of the agent's sandbox subcommands and return its raw output."""
         return await self._call(*words, stdin=stdin, timeout_s=timeout_s)
 
     async def staged(self, package: str, version: str) -> frozenset[str]:
-        """Return which files of this release are staged, as `receive` names them."""
+        """Return the staged files of a release, by the names under which they are uploaded."""
         return frozenset(Answer(await self._call("staged", package, version)).texts("staged"))
 
     async def start(self, unit: str) -> None:
-        """Begin to start the engine. `process` says what comes of it."""
+        """Request an engine start without waiting. Poll the process state for the outcome."""
         await self._call("start", unit)
 
     async def explain_exit(self, unit: str) -> str:
-        """Return why the last start failed, or an empty text. An earlier agent can only show the end of the logs."""
+        """Return why the last start failed, or an empty string. Falls back to the log tail with an older agent."""
         if records := await self._call("last-start", unit):
             return explain_unit_start(Answer(records))
         return explain_log_tail(unit, (await self.process(unit)).result, await self.log(unit, TAIL_LINES))
 
     async def note(self, key: str, unit: str, lines: Sequence[str]) -> None:
-        """Put these lines as comments into the drop-in that keeps the engine stopped, from now on or from its stop."""
+        """Add comment lines to the systemd drop-in that keeps the engine stopped, now or when the engine is stopped."""
         text = "".join(f"{_plain(line)}\n" for line in lines).encode()
         await self._call("note", key, unit, hashlib.sha256(text).hexdigest(), stdin=text)
 
@@ -252,23 +259,23 @@ class HostAgent(MoveAgent):
         return tuple(row[-1] for row in Answer(await self._call("neighbours", unit)).rows("neighbour"))
 
     async def reboot(self, key: str, unit: str) -> bool:
-        """Reboot the host once for this key, and return whether it has done so. The engine stays down until `start`."""
+        """Reboot the host once per key, and return whether it has rebooted. The engine stays down until `start`."""
         return Answer(await self._call("reboot", key, unit)).text("rebooted") == "yes"
 
     async def rebooted(self, key: str, unit: str) -> bool:
-        """Return whether the host has rebooted for this key. Changes nothing."""
+        """Return whether the host has rebooted for this key, without triggering a reboot."""
         return Answer(await self._call("rebooted", key, unit)).text("rebooted") == "yes"
 
     async def preflight(self, key: str, unit: str, package: str, version: str) -> None:
-        """Raise DriverError if `install` could not begin. It waits two minutes for another package manager."""
+        """Raise DriverError if an installation could not start. Waits up to two minutes for another package manager."""
         await self._call("preflight", key, unit, package, version, timeout_s=300)
 
     async def install(self, key: str, unit: str, package: str, version: str) -> bool:
-        """Begin to install a staged package. The installation survives a lost connection; `installing` reports it.
+        """Start installing a staged package. Return False if this version was already installed.
 
-        The unit must be stopped and have a backup. Nothing can start it until the package is complete.
-        The version of the backup restores programs, plugins and configuration.
-        Return False if the host had this version already.
+        The installation survives a lost connection; poll it with `installing`. The unit must be stopped and backed up,
+        and cannot be started until the installation is complete. Installing the backed-up version restores its
+        programs, plugins and configuration.
         """
         answer = Answer(await self._call("install", key, unit, package, version, timeout_s=120))
         return answer.row("before", 2) != [version, "installed"]
@@ -286,30 +293,33 @@ class HostAgent(MoveAgent):
         )
 
     async def finish(self, key: str, unit: str) -> tuple[str, ...]:
-        """Let anything start the engine from now on, because its configuration is complete.
+        """Mark the configuration as complete, which allows the engine to be started again.
 
-        Return the files that the package has put beside those that operators have edited.
+        Return the files that the package placed next to those that operators have edited.
         """
         return Answer(await self._call("finish", key, unit)).texts("proposed")
 
     async def revert(self, key: str, unit: str) -> bool:
-        """Return False if the old version was restored before and did not start.
+        """Start reverting the node. Return False if the old version was already restored and failed to start.
 
-        Otherwise an agent before protocol 3 restores the settings now, instead of in `install`.
+        An agent older than protocol 3 restores the settings at this point instead of during the installation.
         """
         return not Answer(await self._call("revert", key, unit)).rows("refused")
 
     async def require_revertible(self, key: str, unit: str) -> None:
-        """Raise DriverError unless the backup exists and the node can be emptied. Changes nothing."""
+        """Raise DriverError unless the backup exists and the node's data directories can be emptied. Read-only."""
         await self._call("revertible", key, unit)
 
     async def tidy(self, key: str) -> None:
-        """Remove all that calls with this key have left on the host, and staged packages if no other task uses them."""
+        """Remove the files created on the host for this key, and the staged packages if no other task uses them."""
         await self._call("tidy", key)
         self._selected.command = ()  # the last task on a host removes the agent that we uploaded
 
     async def _run(self, words: Sequence[str], stdin: bytes, timeout_s: float) -> Completed:
-        """Run a verb. If the agent itself did not answer, find it again once: a reboot removes an uploaded one."""
+        """Run an agent subcommand. If the agent does not respond, select it again and retry once.
+
+        A reboot removes an uploaded agent.
+        """
         selected, known = self._selected, bool(self._selected.command)
         if not known:
             selected.command, selected.protocol = await self._select_agent()
@@ -320,7 +330,7 @@ class HostAgent(MoveAgent):
         return ended
 
     async def _run_selected(self, words: Sequence[str], stdin: bytes, timeout_s: float) -> Completed:
-        """Run a verb as far as the agent's protocol allows."""
+        """Run a subcommand with the selected agent, adapting, skipping or rejecting it if the agent is too old."""
         selected, command, verb = self._selected, self._selected.command, words[0]
         required, purpose = REQUIREMENTS.get(verb, (1, ""))
         if selected.protocol < max(required, SAFE_PROTOCOL) and verb != "process":  # it may have been updated since
@@ -335,7 +345,10 @@ class HostAgent(MoveAgent):
         return await self.host.as_root([*command, *words], stdin=stdin, timeout_s=timeout_s)
 
     async def _select_agent(self) -> tuple[tuple[str, ...], int]:
-        """Return command and protocol of this release's agent, installed or uploaded, or else of the installed one."""
+        """Return the command and protocol version of the agent to use.
+
+        Prefers this release's agent, uploading it if necessary, and falls back to the installed one.
+        """
         seen = await self.host.as_root([AGENT, "version"], timeout_s=30)
         if seen.code == 0 and Answer(seen.stdout).text("digest") == digest():
             return (AGENT,), PROTOCOL
@@ -365,12 +378,15 @@ class HostAgent(MoveAgent):
 
 
 def _is_agent_error(ended: Completed) -> bool:
-    """Whether the agent itself reported the failure. sudo's `command not found` also contains the agent's name."""
+    """Return whether the error came from the agent, not from sudo, whose "command not found" also has its name."""
     return any(line.startswith(CAUSE) for line in ended.stderr.splitlines())
 
 
 def _plain(line: str) -> str:
-    """Return a line that the agent accepts in a note. One that is cut says so, because it may be a request."""
+    """Convert a line to the form that the agent accepts in a note.
+
+    Truncation is marked, because the line may contain a request for the operator to copy.
+    """
     text = printable(line).encode("ascii", "backslashreplace").decode()
     if len(text) > _NOTE_LINE_MAX:
         return f"(truncated) {text[: _NOTE_LINE_MAX // 2]}..."
@@ -378,7 +394,7 @@ def _plain(line: str) -> str:
 
 
 def pack_rehearsal_files(files: Mapping[str, bytes], overrides: Mapping[str, str] | None) -> bytes:
-    """Return the input of a rehearsal. An earlier agent takes the overrides for a file that no engine reads."""
+    """Build the input archive for a rehearsal. An older agent treats the overrides as an unused file."""
     if overrides is None:
         return archive_of(files)
     lines = "".join(f"{name}={value}\n" for name, value in overrides.items())
@@ -386,7 +402,7 @@ def pack_rehearsal_files(files: Mapping[str, bytes], overrides: Mapping[str, str
 
 
 def archive_of(files: Mapping[str, bytes], mode: int = 0o600) -> bytes:
-    """Return the files as a tar archive, or nothing without files."""
+    """Return the files as a tar archive, or empty bytes if there are none."""
     if not files:
         return b""
     made = BytesIO()
@@ -440,6 +456,6 @@ def _installed(answer: Answer) -> Installed:
 
 
 def _seconds(text: str) -> float | None:
-    """Return a time span of systemd, such as `1min 15s`, in seconds. None for `infinity`."""
+    """Convert a systemd time span such as "1min 15s" to seconds. Return None for "infinity"."""
     parts = re.findall(r"(?<![\d.])([\d.]+)([a-z]+)", text)
     return sum(float(count) * _SECONDS.get(unit, 86_400 * 30) for count, unit in parts) if parts else None

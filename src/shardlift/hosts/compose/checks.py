@@ -1,4 +1,4 @@
-"""Finds what would be lost, or would go wrong, if the containers of a project were recreated. Changes nothing."""
+"""Read-only checks for data loss and other problems that recreating a project's containers would cause."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ _ADOPT_AGAIN = "adopt the project again"
 
 
 def check_memory_mounts(node: ComposeNode, container: Container) -> Iterator[Finding]:
-    """Yield the only thing that a plain restart would lose."""
+    """Yield a finding for each data path on a tmpfs. This is the only data that a plain restart loses."""
     for path in node.data_paths:
         if (mount := container.find_mount(path)) is not None and mount.kind == "tmpfs":
             yield block(
@@ -45,7 +45,7 @@ def check_memory_mounts(node: ComposeNode, container: Container) -> Iterator[Fin
 
 
 async def check_node(services: Services, sources: Sources, node: ComposeNode, version: str) -> AsyncIterator[Finding]:
-    """Yield why the node's container must not be recreated. `version`: the one that it runs."""
+    """Yield findings that make it unsafe to recreate the node's container. `version` is its running version."""
     service, docker = node.service, services.docker
     containers = await docker.list_services(service)
     running = [one for one in containers if one.status == "running" and one.is_active]
@@ -75,7 +75,10 @@ async def check_node(services: Services, sources: Sources, node: ComposeNode, ve
 async def check_dashboards(
     services: Services, sources: Sources, service: str, target: Version | None
 ) -> AsyncIterator[Finding]:
-    """Yield why a Kibana or Dashboards container must not be recreated. `target`: None if it has been checked."""
+    """Yield findings that make it unsafe to recreate a Kibana or Dashboards container.
+
+    `target`: the target version, or None if it has already been checked.
+    """
     if (container := await services.find(service)) is None:
         return
     if lost := await check_dashboards_files(services, sources, container):
@@ -91,17 +94,21 @@ async def check_dashboards(
 
 
 def _defer_remedy(drift: Finding) -> Finding:
-    """Applying an edit recreates the container, which would delete what exists only there."""
+    """Prefix the remedy with advice to save files first, because applying an edit recreates the container."""
     return replace(drift, remedy="first save the files that exist only in the container. After that: " + drift.remedy)
 
 
 def _with_root_group(node: ComposeNode) -> ComposeNode:
-    """An upgrade to Elasticsearch 7.10 or later changes the engine's primary group to 0."""
+    """Return the node with primary group 0, as it runs after an upgrade to Elasticsearch 7.10 or later."""
     return replace(node, user=f"{node.user.partition(':')[0]}:0")
 
 
 def _check_mounts(node: ComposeNode, container: Container, lost: Finding | None) -> Iterator[Finding]:
-    """`lost`: the finding about other files. One remedy copies everything, because it ends with a new container."""
+    """Yield findings for unmounted data paths and for mounts that contain the old version's programs.
+
+    `lost`: the finding for other files that exist only in the container. A single remedy must copy everything, because
+    its last step recreates the container.
+    """
     paths = [path for path in node.data_paths if container.find_mount(path) is None]
     if paths:
         copies = [(path, f"./{node.service}-data{node.data_paths.index(path) or ''}") for path in paths]
@@ -134,7 +141,10 @@ def _check_mounts(node: ComposeNode, container: Container, lost: Finding | None)
 async def check_node_drift(
     services: Services, sources: Sources, node: ComposeNode, container: Container, version: str
 ) -> Finding | None:
-    """Like `check_drift`. If the node's tag has moved, `up -d` would upgrade the node, so the remedy differs."""
+    """Check a node for configuration drift, including an image tag that has moved.
+
+    A moved tag needs a different remedy, because `up -d` would upgrade the node.
+    """
     docker, service = services.docker, container.service
     if await docker.find_image(container.image) not in {container.image_id, None}:
         pulled = await services.images.read_version(container.image, node.home) or "an unknown version"
@@ -164,7 +174,7 @@ async def check_writable(services: Services, sources: Sources, upgrade: Upgrade)
 
 
 async def check_surroundings(services: Services, sources: Sources, upgrade: Upgrade) -> AsyncIterator[Finding]:
-    """Yield warnings about what else the upgrade affects, or is affected by."""
+    """Yield warnings about other services and tools that affect the upgrade or are affected by it."""
     docker = services.docker
     in_git = 'cd "$1" && until test -e .git; do test "$PWD" != / && cd .. || exit; done'
     if not (await docker.call(("sh", "-c", in_git, "sh", docker.project.directory))).code:
@@ -192,7 +202,10 @@ async def check_surroundings(services: Services, sources: Sources, upgrade: Upgr
 
 
 def _advise_next_up(sources: Sources, upgrade: Upgrade) -> str:
-    """When Compose 2 recreates a service, it also restarts the services that depend on it, all at the same time."""
+    """Return advice on running `docker compose up` safely after the upgrade.
+
+    When Compose 2 recreates a service, it also restarts all dependent services at the same time.
+    """
     effect = "Setup jobs get the new version; other services keep their images"
     dependencies = sorted(list_dependencies(sources.model, upgrade.plans) & {*upgrade.final.affected})
     if not dependencies:

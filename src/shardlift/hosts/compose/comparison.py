@@ -1,4 +1,4 @@
-"""The sandbox of a comparison: a new single node without security, from the images of a service."""
+"""The comparison sandbox for Compose: a new single node with security disabled, created from a service's images."""
 
 from __future__ import annotations
 
@@ -29,7 +29,10 @@ _SWITCHES = {
 
 
 class ComposeSandbox(Sandbox):
-    """`stage` makes the image of a release available, and returns the node's plan for it."""
+    """A comparison sandbox in a container.
+
+    The staging callback makes a release's image available and returns the node's plan for it.
+    """
 
     def __init__(
         self, services: Services, node: ComposeNode, engine: str, stage: Callable[[Image], Awaitable[ServicePlan]]
@@ -98,7 +101,7 @@ class ComposeSandbox(Sandbox):
             await self._services.images.remove_staged()
 
     async def _list_repositories(self, container: Container) -> tuple[str, ...]:
-        """Return the directories of `path.repo` that the copy can see."""
+        """Return the `path.repo` directories that are visible in the sandbox."""
         own = await self._services.read_file(container, f"{self._node.config}/{self._settings_file}")
         try:
             settings = parse_settings(own or b"", self._settings_file) | list_settings(container.environment)

@@ -1,4 +1,4 @@
-"""Changes single lines of a Compose file, and leaves all other text as the user wrote it. Pure."""
+"""Line-level editing of Compose files that preserves all other text. Performs no I/O."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from shardlift.hosts.compose.yaml_nodes import convert_to_data, list_entries, pa
 from shardlift.hosts.configuration.change import require_short
 
 Path = tuple[str, ...]
-"""Keys from the top of a file. The last one can also be the name in a list item `NAME=value`."""
+"""A key path from the document root. The last key can also be the name in a `NAME=value` list item."""
 
 # The placeholder keeps running, so that `docker system prune` removes neither the container nor its volumes.
 _HOLD = f'entrypoint: [sh, -c, "echo {HOLD_MESSAGE}; trap exit TERM; sleep infinity & wait"]'
@@ -29,7 +29,10 @@ _PLAIN = re.compile(r"[A-Za-z][\w./:@,=-]*[\w]|\d+\.\d+\.\d[\w.-]*")
 
 
 class ComposeFile:
-    """A parsed file. Each change returns a new text, or raises DriverError if it cannot be made line by line."""
+    """A parsed Compose file.
+
+    Each edit returns the new text, or raises DriverError if no line-level edit is possible.
+    """
 
     def __init__(self, name: str, text: str) -> None:
         require_short(text, name)
@@ -37,7 +40,7 @@ class ComposeFile:
         self._root, self._aliases = parse_nodes(name, text)
 
     def find(self, *path: str) -> Node | None:
-        """Return the value at this path, through aliases and merges. For `NAME=value`, that is the whole item."""
+        """Return the YAML node at a path, following aliases and merge keys. For `NAME=value`, return the whole item."""
         node = self._root
         for key in path:
             node = next((value for name, _, value in list_entries(node) if name == key), None)
@@ -54,7 +57,7 @@ class ComposeFile:
         return self.text[: node.start_mark.index] + source + self.text[node.end_mark.index :]
 
     def set_value(self, path: Path, value: str | None) -> str:
-        """Set a value in the service itself. An inherited one is overridden. None unsets a variable."""
+        """Set a value directly in the service, overriding any inherited value. None unsets a variable."""
         parent, name = self._require_own(path[:-1]), path[-1]
         is_list, is_service = isinstance(parent, SequenceNode), parent is self.find(*path[:2])
         if value is None:
@@ -76,7 +79,7 @@ class ComposeFile:
         return self.replace_source(own, _restyle(self.get_source(own), value))
 
     def remove(self, path: Path) -> str:
-        """Remove a variable. One that comes from elsewhere is unset, and so is the only entry of a block."""
+        """Remove a variable. If it is inherited, shared or the only entry in its block, unset it instead."""
         parent = self._require_own(path[:-1])
         key, own = self._find_own(parent, path[-1])
         if key is None or own is None or len(parent.value) == 1 or own in self._aliases.values():
@@ -86,12 +89,12 @@ class ComposeFile:
         return rest.text if rest.find(*path) is None else rest.remove(path)
 
     def rename(self, path: Path, name: str) -> str | None:
-        """Rename a variable, and keep its value as it is written. Return None if the service inherits it."""
+        """Rename a variable without reformatting its value. Return None if the service inherits it."""
         key, _ = self._find_own(self._require_own(path[:-1]), path[-1])
         return None if key is None else self.replace_source(key, self.get_source(key).replace(path[-1], name, 1))
 
     def open_block(self, service: str, name: str) -> str:
-        """Give the service a block of its own, if possible. It merges the mapping that the service has shared."""
+        """Give the service its own editable block if possible, with a merge key for the mapping that it shared."""
         parent, shared = self._require_own(("services", service)), self.find("services", service, name)
         key, own = self._find_own(parent, name)
         if shared is None:
@@ -105,7 +108,7 @@ class ComposeFile:
         return self._replace_lines(start, end, self._format_lines(parent, f"{name}:", merge))
 
     def hold(self, service: str) -> str:
-        """Replace the service's program with a placeholder. Its own entrypoint becomes a comment."""
+        """Replace the service's entrypoint with a placeholder, and comment out the original."""
         parent = self._require_own(("services", service))
         key, own = self._find_own(parent, "entrypoint")
         if key is None or own is None:
@@ -119,7 +122,7 @@ class ComposeFile:
         return self.text[:start] + line + re.sub(r"(?m)^(?=.)", _DISABLED, self.text[start:end]) + self.text[end:]
 
     def release(self, service: str) -> str:
-        """Undo `hold`."""
+        """Remove the placeholder entrypoint and restore the original one."""
         key, own = self._find_own(self.find("services", service), "entrypoint")
         if key is None or own is None or HOLD_MESSAGE not in self.get_source(own):
             return self.text
@@ -131,12 +134,12 @@ class ComposeFile:
         )
 
     def list_changed_services(self, text: str) -> set[str]:
-        """Return the services that differ in another text of this file."""
+        """Return the services whose definitions differ between this file and `text`."""
         before, after = self.resolve("services") or {}, ComposeFile(self.name, text).resolve("services") or {}
         return {name for name in {*before, *after} if before.get(name) != after.get(name)}
 
     def _require_own(self, path: Path) -> MappingNode | SequenceNode:
-        """Return a block of the service that is written in place, with one entry on each line."""
+        """Return the block at a path. Raises DriverError unless it is defined in place, with one entry per line."""
         node = self.find(*path[:1])
         for name in path[1:]:
             key, node = self._find_own(node, name)
@@ -163,11 +166,14 @@ class ComposeFile:
         return next(((key, value) for found, key, value in entries if found == name), (None, None))
 
     def _find_lines(self, key: Node, value: Node) -> tuple[int, int]:
-        """Return the range of the whole lines of an entry."""
+        """Return the start and end offsets of the lines that an entry occupies."""
         return self.text.rfind("\n", 0, key.start_mark.index) + 1, self._find_end(key, value)
 
     def _find_end(self, key: Node, value: Node) -> int:
-        """Return the end of an entry's last line. A block or an empty value ends only where the next entry starts."""
+        """Return the end offset of an entry's last line.
+
+        The parser's end mark for a block or an empty value extends to the next entry, so it cannot be used.
+        """
         if value not in self._aliases and not getattr(value, "flow_style", False):
             if isinstance(value, MappingNode) and value.value:
                 return self._find_end(*value.value[-1])
@@ -183,7 +189,7 @@ class ComposeFile:
         return self.text.rfind("\n", 0, key.start_mark.index) + 1
 
     def _format_lines(self, parent: MappingNode | SequenceNode, *entries: str) -> str:
-        """Return the entries with the indentation of the block, and the line ending of the file."""
+        """Format entries with the block's indentation and the file's line ending."""
         rest = self.text[self._find_first_line(parent) :]
         indent = len(rest) - len(rest.lstrip(" ")) + (0 if parent.value else 2)
         return "".join(" " * indent + entry + line_ending(self.text) for entry in entries)
@@ -198,20 +204,20 @@ class ComposeFile:
         return self._replace_lines(end, end, separator + self._format_lines(parent, entry))
 
     def _replace_lines(self, start: int, end: int, lines: str) -> str:
-        """A file without a final line ending does not get one."""
+        """Replace a range of lines, without adding a final line ending to a file that has none."""
         text = self.text[:start] + lines + self.text[end:]
         return text if self.text.endswith("\n") else text.removesuffix(line_ending(text))
 
 
 def list_includes(file: ComposeFile) -> Iterator[str]:
-    """Yield the paths of `include`, as they are written."""
+    """Yield the unresolved paths in the file's `include` section."""
     for entry in file.resolve("include") or ():
         paths = entry.get("path", ()) if isinstance(entry, Mapping) else entry
         yield from [paths] if isinstance(paths, str) else paths
 
 
 def _restyle(source: str, value: str) -> str:
-    """Return the source of a new value, with the anchor, tag and quotes of the old one."""
+    """Format a new YAML value with the anchor, tag and quoting style of the old one."""
     scalar = _PROPERTIES.sub("", source, count=1)
     quote, line_endings = scalar[:1], scalar[len(scalar.rstrip()) :]  # a block scalar includes its line endings
     can_keep_quotes = quote in {"'", '"'} and quote not in value and "\\" not in value

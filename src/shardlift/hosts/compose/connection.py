@@ -1,4 +1,4 @@
-"""Opens a Compose project, on this machine or over SSH."""
+"""Local and SSH connections to a Compose project."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _WORD_MAX = 200
 
 
 class ComposeConnection:
-    """The connection to one Docker host. Its owner calls `close`."""
+    """A connection to one Docker host. The caller must close it."""
 
     def __init__(self, login: SshLogin, project: ComposeProject, settings: Settings) -> None:
         self._log = CommandLog(settings.home)
@@ -29,5 +29,5 @@ class ComposeConnection:
         self._log.close()
 
     def _record(self, host: str, argv: tuple[str, ...], code: int | None, took_s: float, _output: str) -> None:
-        """Leave out the text of scripts, and all output: Compose can quote the user's passwords."""
+        """Log a command without script bodies or output, because Compose can print the user's passwords."""
         self._log(host, tuple("(script)" if len(word) > _WORD_MAX else word for word in argv), code, took_s, "")

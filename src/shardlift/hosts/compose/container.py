@@ -1,4 +1,4 @@
-"""What `docker inspect` reports about a container. Pure."""
+"""Container details parsed from `docker inspect` output. Performs no I/O."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ SECRET_LENGTH_MIN = 6  # masking shorter values would garble ordinary words
 
 @dataclass(frozen=True, slots=True)
 class Mount:
-    """`kind`: bind, volume or tmpfs. `source`: a host path, or the name of a volume."""
+    """A mount in a container. `kind`: bind, volume or tmpfs. `source`: a host path or volume name."""
 
     kind: str
     source: str
@@ -26,10 +26,10 @@ class Mount:
 
 @dataclass(frozen=True, slots=True)
 class Container:
-    """`status` is Docker's state, such as `running` or `restarting`. `command` includes the entrypoint.
+    """A container as reported by `docker inspect`.
 
-    `namespaces_from`, `volumes_from`: the IDs or names of the containers whose network, processes, IPC or volumes it
-    uses.
+    `status` is Docker's state, such as "running" or "restarting". `command` includes the entrypoint. `namespaces_from`,
+    `volumes_from`: the IDs or names of the containers whose network, processes, IPC or volumes it shares.
     """
 
     id: str
@@ -93,24 +93,24 @@ class Container:
 
     @property
     def is_held(self) -> bool:
-        """Whether it has a placeholder instead of the engine."""
+        """Whether the container runs a placeholder instead of the engine."""
         return HOLD_MESSAGE in self.command
 
     @property
     def is_active(self) -> bool:
-        """Whether its own program is running, or is about to be restarted."""
+        """Whether the container's real program, not a placeholder, is running or about to be restarted."""
         return self.status in {"running", "restarting", "paused"} and not self.is_held
 
     @property
     def installs_at_startup(self) -> bool:
-        """Whether its command adds plugins or keystore entries to each new container."""
+        """Whether the container's command installs plugins or keystore entries at startup."""
         return re.search(r"-plugin\s+install|-keystore\s+add", self.command) is not None
 
     def has_name(self, reference: str) -> bool:
         return reference in {self.id, self.id[:12], self.name}
 
     def is_attached_to(self, parent: Container) -> bool:
-        """Whether it uses exactly this container, and not an earlier one with the same name."""
+        """Return whether this container is attached to `parent`, and not to an earlier container with the same name."""
         references = (*self.namespaces_from, *self.volumes_from)
         return parent.id in references or (
             any(map(parent.has_name, references)) and self.created_at_s >= parent.created_at_s
@@ -125,7 +125,7 @@ class Container:
         return max(around, key=lambda mount: len(mount.target), default=None)
 
     def mask_secrets(self, text: str) -> str:
-        """Hide the passwords in its environment. Entrypoint scripts can print them."""
+        """Mask the passwords from the container's environment in `text`. Entrypoint scripts can print them."""
         for name, value in self.environment.items():
             if _SECRET_NAME.search(name) and len(value) >= SECRET_LENGTH_MIN and not value.startswith("/"):
                 text = text.replace(value, "***")
@@ -133,7 +133,7 @@ class Container:
 
 
 def list_sidecars(containers: Sequence[Container], service: str) -> list[Container]:
-    """Return the active containers that are attached to the service, followed by those that are attached to them."""
+    """Return the active containers attached to the service, directly or indirectly, in dependency order."""
     parents, sidecars = [one for one in containers if one.service == service], list[Container]()
     while parents:
         candidates = (one for one in containers if one.is_active and one not in sidecars)

@@ -1,4 +1,4 @@
-"""Finds the files that exist only in a container, and that its replacement would not have."""
+"""Detection of files that exist only in a container and would be lost if it were recreated."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _LIST_KEYSTORE = 'test ! -e "$2" || "$1" list'
 async def check_node_files(
     services: Services, sources: Sources, node: ComposeNode, container: Container
 ) -> Finding | None:
-    """Return a finding for certificates, word lists, plugins and keystore entries that no new container would have."""
+    """Return a finding for certificates, word lists, plugins and keystore entries that a new container would lack."""
     plugins, changed = f"{node.home}/plugins", await list_changed_files(services, sources, container)
     lost = {path for path in changed if path.startswith((f"{node.config}/", f"{plugins}/"))}
     lost -= await select_demo_files(services, node, container, lost)
@@ -40,7 +40,7 @@ async def check_node_files(
 
 
 async def list_changed_files(services: Services, sources: Sources, container: Container) -> set[str]:
-    """Return the paths that were added or changed in the container, without mounts and what Compose copies into it."""
+    """Return the paths added or changed in the container, excluding mounts and Compose configs and secrets."""
     action = f"compare {container.service} with its image"
     output = await services.docker.run("docker", "diff", container.id, action=action)
     changes = re.findall(r"(?m)^([ACD]) (.*)$", output.decode(errors="replace"))
@@ -53,7 +53,10 @@ async def list_changed_files(services: Services, sources: Sources, container: Co
 def report_lost_files(
     container: Container, lost: Collection[str], plugins: str, directories: Mapping[str, str], user: str
 ) -> Finding | None:
-    """Each lost path is below `plugins` or one of the `directories`, which map to a suffix for the name of a copy."""
+    """Build the finding for files that would be lost with the container, or return None if there are none.
+
+    Each path must be under `plugins` or one of `directories`, which maps a directory to the name suffix for its copy.
+    """
     if not lost:
         return None
     names = sorted({posixpath.relpath(path, plugins).partition("/")[0] for path in lost if is_below(path, plugins)})
@@ -74,7 +77,7 @@ async def _has_own_secrets(services: Services, node: ComposeNode, container: Con
     """Return whether the keystore may have entries that a new container would lack."""
     if container.status != "running":
         return False
-    # Before 8, Elasticsearch's entry script writes the keystore as root, and the engine reads it through group 0.
+    # Before 8, Elasticsearch's entrypoint writes the keystore as root, and the engine reads it through group 0.
     user = f"{node.user.partition(':')[0]}:0"
     paths = f"{node.home}/bin/{engine}-keystore", f"{node.config}/{engine}.keystore"
     argv = ("docker", "exec", f"--user={user}", container.id, "sh", "-c", _LIST_KEYSTORE, "sh", *paths)
@@ -82,7 +85,7 @@ async def _has_own_secrets(services: Services, node: ComposeNode, container: Con
     own = _parse_entries(result.stdout) - {"keystore.seed"}
     if container.environment.get("ELASTIC_PASSWORD") or container.environment.get("ELASTIC_PASSWORD_FILE"):
         own.discard("bootstrap.password")
-        if own:  # the entry script may have added that password to a keystore of the image
+        if own:  # the entrypoint may have added that password to a keystore shipped in the image
             own -= _parse_entries(await services.images.run_script(container.image_id, _LIST_KEYSTORE, *paths))
     return bool(result.code or own)
 

@@ -1,4 +1,7 @@
-"""Kibana and OpenSearch Dashboards in the same project. They need the engine's version, and cannot be rolled."""
+"""Management of a project's Kibana and OpenSearch Dashboards services.
+
+They must match the engine version and do not support rolling upgrades.
+"""
 
 from __future__ import annotations
 
@@ -46,13 +49,13 @@ def list_dashboards(sources: Sources, engine: EngineKind) -> list[str]:
 
 
 def is_known_dashboards(service: str, definition: Mapping[str, Any]) -> bool:
-    """Whether more than the name `dashboards` identifies it. Grafana can have that name too."""
+    """Return whether the service is clearly Kibana or Dashboards. The name "dashboards" alone could be Grafana."""
     names = f"{service} {definition.get('image')} {posixpath.basename(definition.get('build', {}).get('context', ''))}"
     return "kibana" in names or "opensearch" in names or "OPENSEARCH_HOSTS" in definition.get("environment", {})
 
 
 async def stop_dashboards(services: Services, names: Sequence[str]) -> None:
-    """Stop those that are running, and record them, so that they are started again."""
+    """Stop the named services that are running, and record them so that they are restarted later."""
     running = [one.service for one in await services.docker.list_services() if one.service in names and one.is_active]
     if running:
         async with services.state.update() as state:
@@ -61,7 +64,7 @@ async def stop_dashboards(services: Services, names: Sequence[str]) -> None:
 
 
 async def start_dashboards(services: Services, timeout_s: float) -> None:
-    """Start the recorded services. The first one migrates the saved objects, so each waits for the one before."""
+    """Restart the stopped dashboard services one at a time, because the first one migrates the saved objects."""
     for service in sorted((await services.state.read()).stopped):
         await resume_dashboards(services, service)
         await _wait_until_ready(services, service, timeout_s)
@@ -70,7 +73,7 @@ async def start_dashboards(services: Services, timeout_s: float) -> None:
 
 
 async def resume_dashboards(services: Services, service: str) -> None:
-    """Start a recorded service without waiting for it. It keeps its container if it keeps its version."""
+    """Start a stopped dashboard service without waiting. Its container is reused if the version is unchanged."""
     state, container = await services.state.read(), await services.find(service)
     if container is None or container.status == "created":
         await services.replace(service, force=False)
@@ -84,7 +87,10 @@ async def resume_dashboards(services: Services, service: str) -> None:
 
 
 async def _wait_until_ready(services: Services, service: str, timeout_s: float) -> None:
-    """It keeps running after a timeout, because an interrupted migration blocks the next start."""
+    """Wait until the service is ready. Raises DriverError if it exits or times out.
+
+    The service is left running after a timeout, because an interrupted migration blocks the next start.
+    """
     deadline, first = Deadline(timeout_s), await services.require(service)
     while not await _is_ready(services, container := await services.require(service)):
         crashed = container.status != "running" or container.restart_count > first.restart_count
@@ -120,10 +126,10 @@ async def _is_ready(services: Services, container: Container) -> bool:
 
 
 def is_ready_response(status: int, body: bytes) -> bool:
-    """Interpret `/api/status`. Until its migration has finished, the server responds with 503 to everything.
+    """Return whether an `/api/status` response shows that the server is ready.
 
-    Dashboards responds with 200 in any later state, and with 401 if it requires credentials. A base path in its own
-    settings file gives 404.
+    The server responds with 503 to everything until its migration has finished. After that, Dashboards responds with
+    200 in any state, or with 401 if it requires credentials. A base path in its own settings file causes a 404.
     """
     if status != HTTPStatus.OK:
         return status in {HTTPStatus.UNAUTHORIZED, HTTPStatus.NOT_FOUND}

@@ -1,4 +1,4 @@
-"""Finds what Kibana or Dashboards would lose, or reject, in a new container. Changes nothing."""
+"""Read-only checks for files that a new Kibana or Dashboards container would lose and settings that it would reject."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from shardlift.text.remedy import advise
 
 _KIBANA, _DASHBOARDS = "/usr/share/kibana", "/usr/share/opensearch-dashboards"
 _CONFIG_VARIABLES = {_KIBANA: "KBN_PATH_CONF", _DASHBOARDS: "OSD_PATH_CONF"}
-# The enrollment stores its CA in the data directory, and older versions their keystore. The rest is written again.
+# The data directory holds the enrollment CA and, in older versions, the keystore. Everything else is regenerated.
 _KEPT_DATA = (".keystore", ".crt", ".pem", ".key", ".p12")
 _REJECTS_SUPERUSER = 8
 _USER_OPTION = re.compile(r"--elasticsearch\.username[= ][\"']?([\w.@-]{1,100})")
@@ -24,7 +24,10 @@ _VARIABLE = re.compile(r"\$\{(\w{1,100})(?::(\w{1,100}))?\}")
 
 
 async def check_dashboards_files(services: Services, sources: Sources, container: Container) -> Finding | None:
-    """Return a finding for settings (an enrollment, encryption keys), keystores, certificates and plugins."""
+    """Return a finding for settings, keystores, certificates and plugins that exist only in the container.
+
+    The settings can include an enrollment or encryption keys.
+    """
     changed = await list_changed_files(services, sources, container)
     for home in (_KIBANA, _DASHBOARDS):
         config, data, plugins = _find_config(container, home), f"{home}/data", f"{home}/plugins"
@@ -39,7 +42,7 @@ async def check_dashboards_files(services: Services, sources: Sources, container
 
 
 async def check_dashboards_user(services: Services, container: Container, target: Version) -> Finding | None:
-    """Return a finding if Kibana connects as `elastic`, and the target exits with that user."""
+    """Return a finding if Kibana connects as `elastic` and the target version rejects that user."""
     if target.major < _REJECTS_SUPERUSER:
         return None
     environment, path = container.environment, f"{_find_config(container, _KIBANA)}/kibana.yml"
@@ -69,7 +72,7 @@ def _find_config(container: Container, home: str) -> str:
 
 
 async def _is_rewritten_at_startup(services: Services, container: Container, path: str) -> bool:
-    """Return whether the file has only the changes with which the entry script disables the security plugin."""
+    """Return whether the file's only changes are those that the entrypoint makes to disable the security plugin."""
     if container.environment.get("DISABLE_SECURITY_DASHBOARDS_PLUGIN") != "true":
         return False
     default = await services.images.read_default(container.image_id, path) or b""

@@ -1,4 +1,4 @@
-"""Compares the definitions of services, as Compose has resolved them. Pure."""
+"""Comparison of resolved Compose service definitions. Performs no I/O."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ _NOT_IN_CONTAINER = frozenset({"depends_on", "profiles", "pull_policy", "env_fil
 
 
 def flatten_definition(model: Model, service: str) -> dict[str, Any]:
-    """Return what determines the service's container, with keys such as `ports` and `environment.NAME`.
+    """Flatten the settings that determine a service's container into keys such as "ports" and "environment.NAME".
 
-    That includes the top-level volumes, networks, configs and secrets that it uses.
+    Includes the top-level volumes, networks, configs and secrets that the service uses.
     """
     definition = model["services"].get(service, {})
     flat = {key: value for key, value in definition.items() if key not in _NOT_IN_CONTAINER and key[:2] != "x-"}
@@ -29,7 +29,7 @@ def flatten_definition(model: Model, service: str) -> dict[str, Any]:
 
 
 def digest_definition(model: Model, service: str) -> dict[str, str]:
-    """Return the flattened definition with a digest in the place of each value, so that it can be stored."""
+    """Return the flattened definition with each value replaced by its hash, so that it is safe to store."""
     return {
         key: hashlib.sha256(json.dumps(value, sort_keys=True).encode()).hexdigest()[:16]
         for key, value in flatten_definition(model, service).items()
@@ -46,7 +46,7 @@ def list_changed_services(before: Model, after: Model) -> set[str]:
 
 
 def list_dependencies(model: Model, services: Iterable[str]) -> set[str]:
-    """Return the services that these depend on, directly or indirectly."""
+    """Return the direct and indirect dependencies of the given services."""
     found, pending = set[str](), list(services)
     while pending:
         new = {*model["services"].get(pending.pop(), {}).get("depends_on", ())} - found
@@ -56,7 +56,7 @@ def list_dependencies(model: Model, services: Iterable[str]) -> set[str]:
 
 
 def get_environment(model: Model, service: str) -> dict[str, str]:
-    """Return the variables that the service sets. As everywhere in a model, `$` is written as `$$`."""
+    """Return the service's environment variables. `$` is escaped as `$$`, as everywhere in a resolved model."""
     environment = model["services"].get(service, {}).get("environment", {})
     return {name: value for name, value in environment.items() if value is not None}
 

@@ -1,6 +1,6 @@
-"""OpenSearch's demo security, which the image's entry script installs in each new container.
+"""Checks for OpenSearch's demo security configuration, which the entrypoint installs in each new container.
 
-What the installer writes depends on the release and on the settings file. So it is run in a temporary container.
+The installer's output depends on the release and the settings file, so it is run in a temporary container.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ for name; do cat "$OPENSEARCH_PATH_CONF/$name" 2>/dev/null; printf '\0'; done"""
 async def select_demo_files(
     services: Services, node: ComposeNode, container: Container, changed: Collection[str]
 ) -> set[str]:
-    """Return those of the changed paths that a new container of the same image would write again."""
+    """Return the changed paths that the demo installer would recreate in a new container of the same image."""
     settings, found = f"{node.config}/{_SETTINGS}", set[str]()
     certificates = [name for name in _CERTIFICATES if f"{node.config}/{name}" in changed]
     fresh = await _run_installer(services, node, container, container.image_id) if certificates else {}
@@ -55,7 +55,7 @@ async def select_demo_files(
 
 
 async def check_demo_ca(services: Services, node: ComposeNode, container: Container, new_image: str) -> Finding | None:
-    """Return a finding if a node on the new image could not join this one. It applies only to a rolling upgrade."""
+    """Return a finding if the new image has a different demo CA, which prevents a rolling upgrade."""
     path = f"{node.config}/{_CA}"
     if container.find_mount(path) or container.environment.get("DISABLE_SECURITY_PLUGIN") == "true":
         return None
@@ -80,7 +80,10 @@ async def check_demo_ca(services: Services, node: ComposeNode, container: Contai
 
 
 def have_different_keys(first: bytes, second: bytes) -> bool:
-    """Return whether both are certificates, with different public keys. A renewed CA with the same key still works."""
+    """Return whether both inputs are certificates and their public keys differ.
+
+    Only the keys are compared, because a CA that was renewed with the same key still works.
+    """
     try:
         keys = [x509.load_pem_x509_certificate(one).public_key() for one in (first, second)]
     except ValueError:

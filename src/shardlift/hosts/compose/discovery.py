@@ -1,4 +1,4 @@
-"""Finds a project and its nodes, from the containers that are running."""
+"""Discovery of a Compose project and its nodes from the running containers."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ for process in /proc/[0-9]*; do
     read -r mount <"$process/mountinfo" && test "$mount" = "$own" && cat "$process/cmdline"
 done 2>/dev/null
 exit 0"""
-# The lock files that the engine has open prove its data paths. In a container, only its own user can list them.
+# The engine's open lock files identify its data paths. In a container, only the engine's user can list them.
 _FIND_LOCKS = """users=$(id -u):$(id -g)
 test "$(id -u)" != 0 || users=$(stat -c %u:%g /proc/[0-9]* 2>/dev/null | sort -u)
 for user in $users; do
@@ -46,7 +46,10 @@ done"""
 
 
 async def discover_project(host: SshHost, requested: ComposeProject) -> ComposeProject:
-    """Return the project in the requested directory. Its nodes are by service. Raises UsageError or DriverError."""
+    """Return the project in the requested directory, with its nodes keyed by service.
+
+    Raises UsageError or DriverError.
+    """
     docker, directory = await _open_docker(host, requested)
     everything = await docker.list_containers(f"label={LABEL}oneoff=False", "status=running")
     running = [one for one in everything if await _is_in(docker, one, directory)]
@@ -80,7 +83,7 @@ def list_label_files(container: Container) -> tuple[tuple[str, ...], tuple[str, 
 
 
 async def probe_node(docker: Docker, container: Container) -> ComposeNode | None:
-    """Return the node that a running container has, or None. A setup service can have the same image, but no node."""
+    """Return the node running in a container, or None. A setup service can use the same image without running one."""
     paths = dict(_PATH_OPTION.findall(await _list_processes(docker, container)))
     if "home" not in paths:
         return None
@@ -100,9 +103,10 @@ async def probe_node(docker: Docker, container: Container) -> ComposeNode | None
 
 
 async def _list_processes(docker: Docker, container: Container) -> str:
-    """Return the command lines in a container. Empty if it has stopped, or has no shell and so no supported node.
+    """Return the command lines of a container's processes.
 
-    `docker top` starts nothing in the container, but fails on rootless Docker without a delegated control group.
+    The result is empty if the container has stopped, or has no shell and therefore no supported node. `docker top` is
+    tried first because it starts nothing in the container, but it fails on rootless Docker without a delegated cgroup.
     """
     result = await docker.call(("docker", "top", container.id, "-o", "pid,args", "ww"))
     if result.code:
@@ -116,7 +120,7 @@ async def _list_processes(docker: Docker, container: Container) -> str:
 
 
 async def detect_scheme(docker: Docker, service: str, port: int) -> str:
-    """Return `https` if the port speaks TLS. Sends no credentials. Raises OSError."""
+    """Return "https" if the port uses TLS, otherwise "http". Sends no credentials. Raises OSError."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     reader, writer = await asyncio.open_connection(sock=await docker.connect(service, port))
@@ -135,7 +139,7 @@ async def detect_scheme(docker: Docker, service: str, port: int) -> str:
 
 
 async def _open_docker(host: SshHost, requested: ComposeProject) -> tuple[Docker, str]:
-    """Return Docker, through sudo if the user lacks access, and the real path of the directory."""
+    """Return a Docker client, which uses sudo if necessary, and the real path of the project directory."""
     info = ("docker", "info", "--format", "{{.ID}}")
     direct = await host.run(info, timeout_s=_TIMEOUT_S)
     project = replace(requested, sudo="permission denied" in (direct.stderr + direct.stdout.decode()).lower())

@@ -1,4 +1,4 @@
-"""Runs `docker` and `docker compose` on the host of a project."""
+"""A wrapper for the `docker` and `docker compose` commands on a project's host."""
 
 from __future__ import annotations
 
@@ -51,9 +51,9 @@ wait"""
 
 
 class Docker:
-    """The Docker engine of one project. All methods raise DriverError.
+    """A client for a project's Docker engine. Methods raise DriverError on failure.
 
-    Every command is safe to repeat. If the host or Docker is unreachable, it is retried for `retry_s` seconds.
+    All commands are idempotent, and are retried for `retry_s` seconds while the host or Docker is unreachable.
     """
 
     def __init__(self, host: SshHost, project: ComposeProject, *, retry_s: float = 60.0) -> None:
@@ -63,7 +63,7 @@ class Docker:
         self._is_verified = not project.docker_id
 
     async def call(self, argv: Sequence[str], *, stdin: bytes = b"", timeout_s: float = _TIMEOUT_S) -> Completed:
-        """Run a command with access to Docker, and return its result."""
+        """Run a command with access to Docker, and return its result without checking the exit code."""
         with Stopwatch() as stopwatch:
             while True:
                 try:
@@ -75,14 +75,14 @@ class Docker:
                 await asyncio.sleep(_RETRY_PAUSE_S)
 
     async def run(self, *argv: str, action: str, stdin: bytes = b"", timeout_s: float = _TIMEOUT_S) -> bytes:
-        """Return the output of a command that must succeed. `action` completes "cannot ..." in the error."""
+        """Run a command and return its output. On failure, raise DriverError with the message "cannot <action>"."""
         result = await self.call(argv, stdin=stdin, timeout_s=timeout_s)
         if result.code:
             raise build_error(f"{self.host.name}: cannot {action}", result)
         return result.stdout
 
     async def run_compose(self, invocation: Invocation, *, action: str, timeout_s: float = _TIMEOUT_S) -> Completed:
-        """Run a Compose command that must succeed. Its error never contains the value of a stored variable."""
+        """Run a Compose command. On failure, raise DriverError with the values of stored variables masked."""
         result = await self.call(invocation.argv, stdin=invocation.stdin, timeout_s=timeout_s)
         if not result.code:
             return result
@@ -100,7 +100,7 @@ class Docker:
         raise build_error(problem, result)
 
     async def run_model(self, name: str, model: Mapping[str, Any], *arguments: str, action: str) -> None:
-        """Run a Compose command on a resolved model, as the project `name`."""
+        """Run a Compose command on a resolved model, using `name` as the project name."""
         invocation = build_model_invocation(self.project, name, model, arguments)
         await self.run_compose(invocation, action=action, timeout_s=LONG_TIMEOUT_S)
 
@@ -156,7 +156,7 @@ class Docker:
         return channel
 
     async def list_ports(self, container: Container) -> list[int]:
-        """Return the TCP ports on which the container listens, without that of Docker's DNS server."""
+        """Return the container's listening TCP ports, excluding that of Docker's embedded DNS server."""
         tables = await self.call(("docker", "exec", container.id, "cat", "/proc/net/tcp", "/proc/net/tcp6"))
         listening = re.findall(r"(?m)^ *\d+: (\w+):(\w{4}) \w+:0000 0A ", tables.stdout.decode(errors="replace"))
         return sorted({int(port, 16) for address, port in listening if address != "0B00007F"})
@@ -166,7 +166,10 @@ class Docker:
         return tuple(f"label={LABEL}{name}={value}" for name, value in labels.items() if value)
 
     async def _verify_engine(self) -> None:
-        """A different DOCKER_HOST or context could lead to another project of the same name."""
+        """Verify that this is the Docker engine on which the project was adopted.
+
+        A different DOCKER_HOST or context could point to another project with the same name.
+        """
         if self._is_verified:
             return
         result = await self._call_once(("docker", "info", "--format", "{{.ID}}"), b"", _TIMEOUT_S)

@@ -1,4 +1,4 @@
-"""Finds the differences between a container and the files that would recreate it. Changes nothing."""
+"""Read-only detection of drift between a container and the Compose files that define it."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def _differs(resolved: str | None, actual: str | None) -> bool:
 async def _list_used_variables(
     services: Services, sources: Sources, service: str, differing: Collection[str]
 ) -> set[str]:
-    """Return the variables that can explain a difference. In the environment, only differing entries count."""
+    """Return the variables that could explain the drift. Only the `differing` environment entries are considered."""
     environment = sources.services[service].get("environment", {})
     used = {name for name in differing if environment[name] is None}  # these are passed through from the shell
     for file in sources.files:
@@ -68,7 +68,10 @@ async def _list_used_variables(
 
 
 async def _check_injected_files(services: Services, sources: Sources, container: Container) -> Finding | None:
-    """Compose copies configs and secrets without a `file` into each new container, and its dry run ignores them."""
+    """Check configs and secrets without a source file for drift.
+
+    Compose copies them into each new container, but its dry run ignores them.
+    """
     service, project = container.service, services.docker.project
     for kind, directory in _INJECTION_DIRECTORIES.items():
         for reference in sources.services[service].get(kind, ()):

@@ -1,4 +1,7 @@
-"""The driver for a Compose project. Between its stop and its start, a node that changes is on hold."""
+"""The driver for Compose projects.
+
+While a stopped node is being changed, its service is on hold: a placeholder runs instead of the engine.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +32,7 @@ _REVERT_STOP_S = 60.0
 
 
 class ComposeDriver(ComposeInspection, Revertible):
-    """Rolling tasks, reverts and rejections. `ComposeKeeper` adds the rollback."""
+    """The Compose driver for rolling tasks, reverts and rejections. `ComposeKeeper` adds rollback support."""
 
     def __init__(self, services: Services, nodes: Collection[Node], catalogue: Catalogue) -> None:
         super().__init__(services, nodes, catalogue)
@@ -37,7 +40,10 @@ class ComposeDriver(ComposeInspection, Revertible):
         self._has_planned = False
 
     async def process(self, node: Node) -> ProcessSeen | None:
-        """Between two crashes, Docker reports a container as running. So one that has restarted counts as ended."""
+        """Return the node's running process, or None.
+
+        A container that has restarted counts as exited, because Docker reports it as running between crashes.
+        """
         container = await self._services.find(self._get_place(node).service)
         if container is None or not container.is_active or not container.pid:
             return None
@@ -81,7 +87,10 @@ class ComposeDriver(ComposeInspection, Revertible):
             await services.project.rewrite(apply=plan.edits, dry_run=True)
 
     async def _record_plan(self, image: Image, key: str) -> None:
-        """Plan again as long as nothing has been switched, because the user may have edited the files."""
+        """Plan the upgrade and store the plan.
+
+        The plan is recomputed until the first service has been switched, because the user may have edited the files.
+        """
         upgrade = (await self._services.state.read()).upgrade
         if upgrade is not None and upgrade.key == key and upgrade.switched:
             await self._stage(upgrade)
@@ -119,7 +128,10 @@ class ComposeDriver(ComposeInspection, Revertible):
         return ProcessSeen(container.pid, container.started_at_s)
 
     async def backup(self, node: Node, *, key: str) -> Backup:
-        """Only a mounted configuration directory needs one. The check has reported plugins that the target lacks."""
+        """Back up the configuration directory if it is mounted.
+
+        Plugins that the target image lacks are omitted, because the check has already reported them.
+        """
         services, place = self._services, self._get_place(node)
         saved = await (await services.open_helper(place)).ask("backup", key, timeout_s=300)
         plan = (await services.state.read()).find_plan(place.service)
@@ -138,7 +150,10 @@ class ComposeDriver(ComposeInspection, Revertible):
         return state.upgrade.release if state.is_switched(service) else state.upgrade.nodes[service].old_release
 
     async def installed_version(self, node: Node) -> Version | None:
-        """A restart keeps the container and its image. A new container gets the image that the tag refers to now."""
+        """Return the version that the next start would run, or None if unknown.
+
+        A restart keeps the container and its image. A new container gets the image that the tag currently refers to.
+        """
         services, place = self._services, self._get_place(node)
         state, container = await services.state.read(), await services.find(place.service)
         if container is not None and not container.is_held and place.service not in state.data_sources:
@@ -168,7 +183,7 @@ class ComposeDriver(ComposeInspection, Revertible):
         return not state.is_switched(place.service)
 
     async def restore(self, node: Node, image: Image, *, key: str, zone: str | None = None) -> Restored:
-        """Only report. `switch` has changed the image and the settings together."""
+        """Report the configuration changes. They were already applied together with the new image."""
         del zone
         upgrade = (await self._services.state.read()).upgrade
         if upgrade is None or upgrade.key != key or self._has_release(node, image):
@@ -191,7 +206,7 @@ class ComposeDriver(ComposeInspection, Revertible):
     async def run_script(
         self, node: Node, script: bytes, *, key: str, environment: Mapping[str, str], timeout_s: float
     ) -> Ended:
-        """The script runs on the Docker host."""
+        """Run an operator's script on the Docker host."""
         agent, key = await self._services.open_helper(self._get_place(node)), f"{key}-{node.id}"
         return await run_script(agent, node.name, script, key=key, environment=environment, timeout_s=timeout_s)
 
@@ -272,7 +287,7 @@ class ComposeDriver(ComposeInspection, Revertible):
         return Restored(already=False, translated=(), kept=(), diffs=tuple(edit.diff for edit in removed))
 
     async def tidy(self, *, key: str, hosts: Collection[str] = ()) -> None:
-        """Pulled images stay, like those that the user pulls."""
+        """Clean up after a task. Pulled images are kept, like those that the user pulls."""
         del hosts
         services = self._services
         await NodeCopy(services, self._get_place(self._nodes[0])).remove()
@@ -296,7 +311,7 @@ class ComposeDriver(ComposeInspection, Revertible):
             await services.images.remove_staged()
 
     async def _resume_other_services(self, stopped: Collection[str]) -> None:
-        """Start what an aborted task has stopped or cut off. A service with a pending edit is left to the user."""
+        """Restart the dashboards and sidecars that an aborted task left behind, except those with pending edits."""
         for service in sorted(stopped):
             with suppress(PendingEditError):
                 await dashboards.resume_dashboards(self._services, service)
@@ -321,7 +336,7 @@ class ComposeDriver(ComposeInspection, Revertible):
         return change.with_file(container, place.config, name, own, without_bootstrap(own, name))
 
     async def _remove_bootstrap(self, node: Node) -> tuple[FileEdit, ...]:
-        """With a list of initial masters, an emptied node could form a cluster of its own."""
+        """Remove the initial master nodes setting, so that a node without data cannot form its own cluster."""
         async with self._services.editing:
             edits = (await self._plan_bootstrap_removal(node)).edits
             await self._services.project.rewrite(apply=edits)

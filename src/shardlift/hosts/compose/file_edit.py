@@ -1,4 +1,4 @@
-"""Edits of a user's file that can be applied and undone in any order, while other lines change. Pure."""
+"""File edits that can be applied and undone in any order, even if other lines have changed. Performs no I/O."""
 
 from __future__ import annotations
 
@@ -12,12 +12,15 @@ from shardlift.text.remedy import advise
 
 
 class EditConflictError(DriverError):
-    """Someone has edited a line that Shardlift must change."""
+    """A line that Shardlift needs to change has been edited since the change was planned."""
 
 
 @dataclass(frozen=True, slots=True)
 class File:
-    """A file on the host. With a `volume`, `path` is relative to that volume or bind mount, and empty for the mount."""
+    """A file on the Docker host.
+
+    If `volume` is set, `path` is relative to that volume or bind mount, and empty for the mount itself.
+    """
 
     path: str
     volume: str = ""
@@ -36,16 +39,16 @@ class FileEdit:
 
     @property
     def diff(self) -> str:
-        """The changed lines, without context: a neighbouring line could have a password under any name."""
+        """A unified diff without context lines, which could contain a password under any name."""
         before, after = shown(self.before).splitlines(), shown(self.after).splitlines()
         return "\n".join(unified_diff(before, after, str(self.file), f"{self.file} (new)", n=0, lineterm=""))
 
     def apply(self, text: str) -> str:
-        """Return the text with this change. Raises EditConflictError."""
+        """Apply this edit to `text` and return the result. Raises EditConflictError on a conflict."""
         return self._convert(text, forward=True)
 
     def undo(self, text: str) -> str:
-        """Return the text without this change. Lines that someone has edited since stay as they are."""
+        """Undo this edit in `text` and return the result. Lines that were edited afterward are left unchanged."""
         return self._convert(text, forward=False)
 
     def _convert(self, text: str, *, forward: bool) -> str:
@@ -54,12 +57,12 @@ class FileEdit:
         before, after, lines = _split(self.before), _split(self.after), _split(text)
         positions = {old + offset: new + offset for old, new, size in _match(before, lines) for offset in range(size)}
         for start, end, new in reversed(list(_find_hunks(before, after))):
-            # The hunk lies between the nearest lines that are still as they were.
+            # The hunk lies between the nearest unchanged lines.
             low = next((positions[at] + 1 for at in reversed(range(start)) if at in positions), 0)
             high = next((positions[at] for at in range(end, len(before)) if at in positions), len(lines))
             source, target = (before[start:end], new) if forward else (new, before[start:end])
             if source and (found := _find(lines, source, low, high)) is not None:
-                # A block that this edit has opened stays if other entries were added to it.
+                # Keep a block that this edit created if other entries have been added to it.
                 following = _measure_indent(lines[found + len(source) :])
                 if forward or not following > _measure_indent(source) >= _measure_indent(before[end:]):
                     lines[found : found + len(source)] = target
@@ -80,7 +83,7 @@ def line_ending(text: str) -> str:
 
 
 def _split(text: str) -> list[str]:
-    """Return the lines with their endings. The last one gets one if it has none."""
+    """Split text into lines, keeping the line endings and adding a final one if it is missing."""
     whole = text if text.endswith("\n") else text + line_ending(text)
     return [f"{line}\n" for line in whole.split("\n")[:-1]]
 

@@ -1,4 +1,4 @@
-"""Builds findings about a project. The rule `compose_project_ready` reports them."""
+"""Constructors for the findings that the `compose_project_ready` rule reports."""
 
 from __future__ import annotations
 

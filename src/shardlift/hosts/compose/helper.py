@@ -1,4 +1,4 @@
-"""Runs the host agent's data verbs in a helper container that has the mounts of a node."""
+"""A helper container that runs the host agent's data operations on a node's mounts."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _LOAD_IMAGE = '"$@" | docker load --quiet'
 
 
 class Helper(NodeAgent):
-    """Calls the verbs of `shell/container.sh` as the engine's own user. Each call starts a container."""
+    """An agent client that runs `shell/container.sh` as the engine's user, in a new container for each call."""
 
     def __init__(self, docker: Docker, image: str, node: ComposeNode, container: Container) -> None:
         super().__init__(docker.host)
@@ -29,7 +29,7 @@ class Helper(NodeAgent):
         self.container = container
 
     def build_options(self) -> tuple[str, ...]:
-        """Return the options of `docker run` that the verbs need, except mounts."""
+        """Return the `docker run` options that the agent script needs, except for mounts."""
         node, container = self._node, self.container
         variables = {
             "DATA": "\n".join(node.data_paths),
@@ -40,7 +40,7 @@ class Helper(NodeAgent):
         return f"--user={node.user}", *groups, *(f"--env={name}={value}" for name, value in variables.items())
 
     async def call(self, verb: str, *arguments: str) -> str:
-        """Run a verb, and return its `result` line."""
+        """Run an agent subcommand and return the value of its "result" line."""
         return (await self.ask(verb, *arguments, timeout_s=LONG_TIMEOUT_S)).text("result")
 
     async def save_image(self, key: str, image_id: str) -> str:
@@ -48,18 +48,18 @@ class Helper(NodeAgent):
         return (await self._run_pipeline(_SAVE_IMAGE, ("save", image_id), "store-image", key)).decode().strip()
 
     async def list_image(self, image_id: str) -> Answer:
-        """Return the manifest and the blobs of the archive that Docker exports. Stores nothing."""
+        """List the manifest and blobs of an image as Docker exports it, without storing the archive."""
         return Answer(await self._run_pipeline(_SAVE_IMAGE, ("save", image_id), "list-image", "none"))
 
     async def list_stored_image(self, key: str, digest: str) -> Answer:
-        """Return the manifest and the blobs of the archive in the rollback data."""
+        """List the manifest and blobs of the image archive in the rollback data."""
         return await self.ask("list-stored-image", key, digest, timeout_s=LONG_TIMEOUT_S)
 
     async def load_image(self, key: str, digest: str) -> None:
         await self._run_pipeline(_LOAD_IMAGE, ("load",), "print-image", key, digest)
 
     async def _run_pipeline(self, script: str, arguments: Sequence[str], *words: str) -> bytes:
-        """Run a script that gets these arguments, followed by the command for a verb."""
+        """Run a shell pipeline, passing it `arguments` followed by the helper container's command line."""
         argv = ("bash", "-o", "pipefail", "-c", script, *arguments, *self._build_command(words))
         return self._checked(await self._docker.call(argv, timeout_s=LONG_TIMEOUT_S))
 

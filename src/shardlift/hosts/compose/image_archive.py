@@ -1,7 +1,7 @@
-"""Decides whether the output of `docker save` can recreate its image. Pure.
+"""Completeness checks for the output of `docker save`. Performs no I/O.
 
-With the containerd image store, a pull skips a layer that another image has already unpacked. The image then runs, and
-`docker save` succeeds, but the archive lacks its layers.
+With the containerd image store, a pull skips layers that another image has already unpacked. The image then runs and
+`docker save` succeeds, but the archive lacks those layers.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _MANIFEST = TypeAdapter(list[_Entry])
 
 
 def find_defect(listing: Answer) -> str:
-    """Return what the archive lacks, or an empty string. `listing`: the output of the helper's verb `list-image`."""
+    """Describe what an image archive is missing, given its "list-image" output. Empty if it is complete."""
     try:
         entries = _MANIFEST.validate_json(listing.text("manifest"))
     except ValidationError:

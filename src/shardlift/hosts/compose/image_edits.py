@@ -1,7 +1,7 @@
-"""Plans the lines that give services a new image.
+"""Planning of the Compose file edits that switch services to a new image.
 
-During the task, each service is pinned to its new image, so that nodes change one at a time. At the end, the version
-is written where the user keeps it, and the pins are removed.
+During the task, each service is pinned to its new image, so that nodes change one at a time. At the end, the version is
+updated where the user defines it, and the pins are removed.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ _VENDOR = re.compile(
 
 @dataclass(frozen=True, slots=True)
 class Value:
-    """A value of a service that contains the version. `path` is relative to the service."""
+    """A service setting that contains the version. `path` is relative to the service."""
 
     path: Path
     old: str
@@ -37,11 +37,11 @@ class Value:
 
     @property
     def key(self) -> str:
-        """Its key in a flattened definition."""
+        """The setting's key in a flattened service definition."""
         return ".".join(self.path)
 
     def substitute(self, source: str) -> str | None:
-        """Return the text with the new value, or only the new tag. None if it contains neither of the old ones."""
+        """Replace the old value in `source`, or else just the old image tag. Return None if neither occurs."""
         tags = (split_image(self.old)[1], split_image(self.new)[1]) if self.path == ("image",) else ("", "")
         for old, new in ((self.old, self.new), tags):
             found = list(re.finditer(rf"(?<![\w./]){re.escape(old)}(?![\w.:/@-])", source)) if old else []
@@ -52,7 +52,11 @@ class Value:
 
 @dataclass(frozen=True, slots=True)
 class ImageChange:
-    """`values`: the image, build arguments, and copies of the version. `pins`: set them for this service alone."""
+    """The changes that switch one service to a new image.
+
+    `values`: the image, build arguments and other occurrences of the version. `pins`: the edits that set them for this
+    service only.
+    """
 
     values: tuple[Value, ...]
     pins: tuple[FileEdit, ...]
@@ -60,11 +64,11 @@ class ImageChange:
 
     @property
     def new_image(self) -> str | None:
-        """None if a built image keeps its name."""
+        """The new image name, or None if a built image keeps its name."""
         return next((value.new for value in self.values if value.path == ("image",)), None)
 
     def apply_to(self, service: Mapping[str, Any]) -> dict[str, Any]:
-        """Return the resolved service with the new values."""
+        """Return a copy of the resolved service definition with the new values applied."""
         changed = copy.deepcopy(dict(service))
         for value in self.values:
             parent = changed
@@ -76,7 +80,10 @@ class ImageChange:
 
 @dataclass(frozen=True, slots=True)
 class FinalEdits:
-    """What replaces the pins. `obstacle`: why they stay instead. `affected`: other services that the edits change."""
+    """The edits that replace the per-service image pins at the end of an upgrade.
+
+    `obstacle`: why the pins must stay instead, if they do. `affected`: other services that the edits change.
+    """
 
     edits: tuple[FileEdit, ...] = ()
     obstacle: str = ""
@@ -92,7 +99,7 @@ def split_image(image: str) -> tuple[str, str]:
 
 
 def plan_image_change(sources: Sources, service: str, old_version: str, new_version: str) -> ImageChange:
-    """Return how the service gets the new version. Raises DriverError if Shardlift cannot know or cannot edit that."""
+    """Plan a service's image change. Raises DriverError if the new image is unknown or cannot be set in the file."""
     resolved, version = sources.services[service], re.compile(rf"(?<![\d.]){re.escape(old_version)}(?![\d.])")
     image, builds = resolved.get("image", ""), "build" in resolved
     if builds:
@@ -123,7 +130,7 @@ def plan_image_change(sources: Sources, service: str, old_version: str, new_vers
 
 
 def require_unshared(sources: Sources, file: ComposeFile, service: str, text: str) -> None:
-    """Raise DriverError if this new text of the file, which is meant for one service, would change others too."""
+    """Raise DriverError if an edit intended for one service would also change other services."""
     others = file.list_changed_services(text) - {service}
     for one in sources.files:
         for name, definition in (one.resolve("services") or {}).items():

@@ -1,4 +1,4 @@
-"""Pulls or builds the image of a service, and reads what an image contains."""
+"""Pulling, building and inspection of service images."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _RUN = ("docker", "run", "--rm", "--network=none", "--no-healthcheck", "--entryp
 
 @dataclass(frozen=True, slots=True)
 class ImageContents:
-    """`release`: such as `opensearch:3.5.0`, or empty if the image has no engine."""
+    """The release, plugins and modules in an image. `release` is like "opensearch:3.5.0", or empty with no engine."""
 
     release: str
     plugins: tuple[str, ...]
@@ -27,7 +27,7 @@ class ImageContents:
 
 
 class Images:
-    """The images of one project."""
+    """The Docker images of one project."""
 
     def __init__(self, docker: Docker) -> None:
         self._docker = docker
@@ -35,7 +35,7 @@ class Images:
         self._outputs: dict[tuple[object, ...], bytes] = {}
 
     def name_staged(self, service: str, version: str) -> str:
-        """Return the name of a built image before the switch. Under its usual name, `up -d` would start it too soon."""
+        """Return the temporary name of a newly built image. Under its usual name, `up -d` would start it too early."""
         name = re.sub(r"[^a-z0-9]+", "-", f"{self._docker.project.name}-{service}".lower()).strip("-")
         return f"shardlift-staged/{name}:{version}"
 
@@ -74,12 +74,15 @@ class Images:
         return parse_version((await self.read_contents(image, home)).release.partition(":")[2])
 
     async def read_default(self, image: str, path: str) -> bytes | None:
-        """Return a file as the image ships it."""
+        """Return a file as shipped in the image, or None if it cannot be read."""
         result = await self._docker.call((*_RUN, image, "-c", 'cat -- "$1"', "sh", path))
         return None if result.code else result.stdout
 
     async def run_script(self, image_id: str, script: str, *arguments: str, stdin: bytes = b"") -> bytes:
-        """Return the output of a script in a temporary container without a network or mounts. It runs only once."""
+        """Run a script in a temporary container without a network or mounts, and return its output.
+
+        Results are cached.
+        """
         key = image_id, script, arguments, stdin
         if key not in self._outputs:
             argv = (*_RUN, "--interactive", image_id, "-c", script, "sh", *arguments)
@@ -101,7 +104,7 @@ class Images:
             await self._docker.run("docker", "tag", image, name, action=f"tag the image {name}")
 
     async def remove_staged(self) -> None:
-        """Remove Shardlift's own tags. An image that has another name or a container stays."""
+        """Remove Shardlift's temporary image tags. Images with another tag or a container are kept."""
         project = self.name_staged("", "").partition(":")[0]
         argv = ("docker", "images", f"--filter=reference={project}-*", "--format", "{{.Repository}}:{{.Tag}}")
         own = {self.name_staged(one.service, "") for one in await self._docker.list_services()}

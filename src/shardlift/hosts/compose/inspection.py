@@ -1,4 +1,4 @@
-"""What a check reports about the nodes of a project, and how their images get there."""
+"""Inspection of a project's nodes and staging of their new images."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from shardlift.text.readable import some
 
 
 class ComposeInspection(Hosts):
-    """The part of the driver that changes no node. All methods raise DriverError."""
+    """The part of the Compose driver that does not modify nodes. Methods raise DriverError on failure."""
 
     inspects = True
 
@@ -78,7 +78,10 @@ class ComposeInspection(Hosts):
         return (await self._inspect(nodes, image))[0]
 
     async def inspect_start(self, nodes: Collection[Node]) -> Mapping[str, HostReport]:
-        """A restart keeps the container. So what forbids recreating it only forbids emptying the node."""
+        """Inspect the nodes for a restart.
+
+        A restart keeps the container, so findings that prevent recreating it only prevent emptying the node.
+        """
         reports = {}
         for node in nodes:
             place = self._get_place(node)
@@ -157,7 +160,10 @@ class ComposeInspection(Hosts):
         return await check_demo_ca(self._services, place, await self._services.require(place.service), plan.staged)
 
     async def _check_images(self, upgrade: Upgrade, target: Image) -> list[Finding]:
-        """Compare the contents of the images that are already present. A tag or a build argument proves nothing."""
+        """Check the release and plugins in the new images that are present.
+
+        Tags and build arguments are not trusted.
+        """
         findings, images = [], self._services.images
         for node in self._nodes:
             place = self._get_place(node)
@@ -175,7 +181,7 @@ class ComposeInspection(Hosts):
         return findings
 
     async def _plan(self, image: Image, key: str = "") -> Upgrade | None:
-        """Return None if all nodes run this release."""
+        """Plan the upgrade to `image`, or return None if all nodes already run that release."""
         nodes = {
             self._get_place(node).service: (self._get_place(node), node.image_id, self._get_release(node))
             for node in self._nodes
@@ -199,7 +205,7 @@ class ComposeInspection(Hosts):
     def _get_release(self, node: Node) -> Release:
         try:
             image = self._catalogue.find(node.image_id)
-        except NotFoundError:  # without an image in the catalogue, the id is `engine:version`
+        except NotFoundError:  # if the image is not in the catalog, the ID is `engine:version`
             engine, _, version = node.image_id.partition(":")
             return Release(EngineKind(engine), Version.parse(version), secured=True)
         return Release(image.engine, image.version, secured=True)
@@ -213,7 +219,7 @@ def _list_blocking(reports: Iterable[HostReport]) -> list[Finding]:
 
 
 def _list_diffs(upgrade: Upgrade) -> tuple[str, ...]:
-    """Return one diff for each file, from now to the end of the upgrade."""
+    """Return one combined diff per file, covering the whole upgrade."""
     edits = [edit for plan in upgrade.plans.values() for edit in plan.settings.edits]
     pins = [pin for plan in upgrade.plans.values() for pin in plan.image.pins]
     combined: dict[File, FileEdit] = {}

@@ -1,7 +1,7 @@
-"""Builds the commands that run Compose with a project's own files and variables. Pure.
+"""Construction of the commands that run Compose with a project's own files and variables. Performs no I/O.
 
-A server or a later rollback has no shell to inherit from, so Compose never gets the variables of Shardlift's own
-environment. Stored variables and file contents can be secret. They go through standard input, as shell commands.
+Compose never inherits Shardlift's environment variables, because a server or a later rollback would not have the same
+ones. Stored variables and file contents can be secret, so they are passed as shell commands on standard input.
 """
 
 from __future__ import annotations
@@ -18,7 +18,8 @@ from typing import Any
 from shardlift.model.access import DOCKER_CLIENT_VARIABLES, ComposeProject
 
 INHERITED_VARIABLES = ("HOME", "USER", *DOCKER_CLIENT_VARIABLES)
-# Containers do not record their profiles. This starts nothing, because commands that change containers name them.
+# Containers do not record their profiles. Enabling all of them is safe, because commands that change containers always
+# list their services.
 ALL_PROFILES = "--profile=*"
 _RUN_INPUT = 'eval "$(cat)"'
 _CLEAR_ENVIRONMENT = rf"""for name in $(env | sed -n 's/^\([A-Za-z_][A-Za-z0-9_]*\)=.*/\1/p'); do
@@ -39,7 +40,7 @@ class Invocation:
 
 
 def build_invocation(project: ComposeProject, arguments: Sequence[str], *, detached: bool = False) -> Invocation:
-    """Return a command that reads the project's files. A `detached` one finishes even if Shardlift is killed."""
+    """Build a Compose command for the project's files. A `detached` command finishes even if Shardlift is killed."""
     script = (_CLEAR_ENVIRONMENT, *_prepare(project, project.directory), _DETACHED if detached else 'exec "$@"')
     return _build(script, (*_list_options(project), *arguments))
 
@@ -47,7 +48,7 @@ def build_invocation(project: ComposeProject, arguments: Sequence[str], *, detac
 def build_model_invocation(
     project: ComposeProject, name: str, model: Mapping[str, Any], arguments: Sequence[str]
 ) -> Invocation:
-    """Return a command for a resolved model, as the project `name`. Its secrets can still refer to variables."""
+    """Build a Compose command that runs a resolved model as project `name`. Secrets can still refer to variables."""
     own = ComposeProject(project.directory, name=name, files=("-",), env_files=project.env_files)
     script = (*_prepare(project, project.directory), f'printf %s {shlex.quote(json.dumps(model))} | "$@"')
     return _build(script, (*_list_options(own), *arguments))
@@ -60,10 +61,10 @@ def name_mirror() -> str:
 def build_preview_invocation(
     project: ComposeProject, mirror: str, texts: Mapping[str, str], arguments: Sequence[str]
 ) -> Invocation:
-    """Return a command that sees these texts instead of the files at their paths. No file of the user changes.
+    """Build a Compose command that reads `texts` in place of the real files, without modifying them.
 
-    Compose runs in the private directory `mirror`, which has the texts, and links to everything around them. So
-    `include`, `extends` and `env_file` resolve as they will after the edit.
+    Compose runs in the private directory `mirror`, which contains the texts and symlinks to all neighboring files. As a
+    result, `include`, `extends` and `env_file` resolve as they will after the edit.
     """
     texts = {posixpath.normpath(path): text for path, text in texts.items()}
     directories = sorted({str(parent) for path in texts for parent in PurePosixPath(path).parents})
@@ -100,6 +101,6 @@ def _list_options(project: ComposeProject, root: str = "") -> Iterator[str]:
 
 
 def _build(script: Sequence[str], arguments: Sequence[str]) -> Invocation:
-    """In braces, a script that arrives incomplete is a syntax error, and no part of it runs."""
+    """Build an invocation with the script in braces, so that a truncated script fails without running at all."""
     text = "\n".join(("{", *script, "}"))
     return Invocation(("sh", "-c", _RUN_INPUT, "compose", "docker", "compose", *arguments), text.encode())

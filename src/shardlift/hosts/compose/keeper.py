@@ -1,4 +1,4 @@
-"""The rollback data of a Compose project: its data and its old image, both inside the node's data mount."""
+"""Rollback for Compose projects. The old data and the old image are both saved inside the node's data mount."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from shardlift.model import Node, Rehearsal, Version
 
 
 class ComposeKeeper(ComposeDriver, Keeper):
-    """The complete driver. `shell/kept.sh` does the work on the data, as for every other installation type."""
+    """The Compose driver with rollback support. As for other installation types, `shell/kept.sh` handles the data."""
 
     async def keep_problems(self, nodes: Collection[Node]) -> Mapping[str, str]:
         services, problems = self._services, {}
@@ -46,7 +46,10 @@ class ComposeKeeper(ComposeDriver, Keeper):
         return problems
 
     async def keep_release(self, node: Node, *, key: str) -> None:
-        """`docker system prune` deletes an image as soon as no container uses it, so one node stores a copy."""
+        """Save the node's release for a rollback.
+
+        One node also stores a copy of the image, because `docker system prune` deletes images that no container uses.
+        """
         services, service, kept = self._services, self._get_place(node).service, rollback_key(key, node)
         helper = await self._open_helper(node)
         async with services.state.update() as state:
@@ -91,7 +94,7 @@ class ComposeKeeper(ComposeDriver, Keeper):
         return (await helper.ask("untouched", rollback_key(key, node), timeout_s=3600)).text("untouched") == "yes"
 
     async def return_to_kept(self, node: Node, *, key: str, attempt: str) -> None:
-        """The data goes first. Until it is complete, the files still name the new image."""
+        """Restore the node's rollback data, then switch the Compose files back to the old image."""
         services, place = self._services, self._get_place(node)
         state, upgrade = await services.state.read(), await self._require_upgrade(key)
         if state.returned.get(place.service) == attempt and place.service not in state.incomplete:
@@ -122,7 +125,10 @@ class ComposeKeeper(ComposeDriver, Keeper):
             await services.images.remove_staged()
 
     async def _require_exportable(self, helper: Helper) -> None:
-        """This reads the whole image, so it runs only for the image store that can lack layers."""
+        """Raise DriverError unless Docker can export a complete archive of the image.
+
+        This reads the whole image, so it runs only with the containerd image store, which can lack layers.
+        """
         argv = ("docker", "info", "--format", "{{.DriverStatus}}")
         if b"io.containerd.snapshotter" in await self._services.docker.run(*argv, action="identify the image store"):
             require_complete(helper.container.image, await helper.list_image(helper.container.image_id))

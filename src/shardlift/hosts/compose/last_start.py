@@ -1,4 +1,4 @@
-"""Explains why the program in a container has exited, from Docker's state and from the output of that run."""
+"""Diagnosis of a container's exit from Docker's state and the output of that run."""
 
 from __future__ import annotations
 
@@ -12,7 +12,10 @@ _EVENT = '{{.Action}} {{index .Actor.Attributes "exitCode"}}'
 
 
 async def explain_container_exit(services: Services, container: Container) -> str:
-    """Return the cause of the last exit, or an empty text. The log of a container also has its earlier runs."""
+    """Return the cause of the container's last exit, or an empty string.
+
+    The log is filtered by time, because it also contains other runs.
+    """
     started = f"{container.started_at_s:.6f}"
     if container.status != "running":
         log = await services.read_log(container, _LINES, f"--since={started}")
@@ -24,7 +27,7 @@ async def explain_container_exit(services: Services, container: Container) -> st
 
 
 async def _read_previous_exit(services: Services, container: Container) -> Exit:
-    """A restart policy has started the container again, which resets its state. Docker still has its recent events."""
+    """Read the previous exit status from Docker's events, because an automatic restart resets the container state."""
     period = f"--since={container.finished_at_s - _EVENT_MARGIN_S:.6f}", f"--until={container.started_at_s:.6f}"
     filters = (f"--filter={one}" for one in (f"container={container.id}", "event=start", "event=oom", "event=die"))
     result = await services.docker.call(("docker", "events", *period, *filters, f"--format={_EVENT}"))

@@ -1,4 +1,4 @@
-"""Finds other Compose projects that read the files of an upgrade. Their next `up -d` would apply its edits."""
+"""Detection of other Compose projects that share the edited files. Their next `up -d` would apply the edits."""
 
 from __future__ import annotations
 
@@ -15,7 +15,10 @@ from shardlift.text.readable import some
 async def check_other_projects(
     docker: Docker, edited: Collection[str], images: Collection[str]
 ) -> AsyncIterator[Finding]:
-    """Yield a finding for each such project, even if it is stopped. `images`: the nodes' current images."""
+    """Yield a finding for each other project, running or stopped, that uses an edited file.
+
+    `images`: the nodes' current images.
+    """
     readers: dict[str, set[str]] = {}
     for container in await docker.list_containers(f"label={LABEL}oneoff=False"):
         if (name := container.get_label("project")) != docker.project.name:
@@ -32,7 +35,10 @@ async def check_other_projects(
 
 
 def _list_inputs(container: Container, images: Collection[str]) -> tuple[str, ...]:
-    """Return the files that can determine its image. An environment file counts only if it runs a node's tag."""
+    """Return the files that can determine a container's image.
+
+    Environment files are included only if the container has the same image tag as a node.
+    """
     files, env_files = list_label_files(container)
     if "shardlift.sandbox" in container.labels:
         return ()

@@ -1,7 +1,7 @@
-"""Keeps a task from applying an edit that the user makes while the task is running.
+"""A guard against applying edits that the user makes while a task is running.
 
-Compose's dry run cannot tell such an edit from Shardlift's own. So each definition is recorded when it has been
-checked, and compared again before its container is replaced.
+Compose's dry run cannot distinguish such edits from Shardlift's own. Each service definition is therefore recorded when
+it is checked, and compared again before its container is replaced.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ class PendingEditError(DriverError):
 
 
 class PendingEdits:
-    """The recorded definitions of one project."""
+    """Recorded service definitions, used to detect edits that the user has not applied."""
 
     def __init__(self, docker: Docker, project: Project, state: StateFile) -> None:
         self._docker, self._project, self._state = docker, project, state
@@ -36,13 +36,19 @@ class PendingEdits:
             state.definitions |= {service: Definition(digest_definition(model, service)) for service in services}
 
     async def record_placeholder(self, service: str, container_id: str) -> None:
-        """A placeholder can contain an edit of the last moment. That does not mean that the user has applied it."""
+        """Record the ID of a service's placeholder container.
+
+        The placeholder can pick up a last-minute edit, which must not count as applied by the user.
+        """
         async with self._state.update() as state:
             if service in state.definitions:
                 state.definitions[service].placeholder = container_id
 
     async def forget(self, service: str) -> None:
-        """Call this after the replacement. If the new container fails, a retry must apply the operator's fix."""
+        """Discard the recorded definition after the container has been replaced.
+
+        If the new container fails, a retry must be able to apply the operator's fix.
+        """
         async with self._state.update() as state:
             state.definitions.pop(service, None)
 
@@ -54,7 +60,7 @@ class PendingEdits:
         model, plan = await self._project.resolve(), state.find_plan(service)
         own = plan.edited_keys if plan else set()
         if any(node.service == service for node in self._docker.project.nodes.values()):
-            own.add("entrypoint")  # the hold
+            own.add("entrypoint")  # set by the placeholder
         edited = [
             key
             for key in list_changed_keys(recorded.digests, digest_definition(model, service))

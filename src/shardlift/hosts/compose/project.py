@@ -1,4 +1,4 @@
-"""Reads, writes and applies the files of a project. Only Compose resolves them, as it does for the user."""
+"""Reading, writing and applying a project's files. They are always resolved by Compose itself, as for the user."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ _PROFILE_ERROR = re.compile(r"(?i)env file|failed to load|container name")
 _CHANGES_CONTAINER = re.compile(r"\b(Recreate|Stopping|Removing)\b")
 _MISSING = 3
 _INCLUDES_MAX = 200
-# Root does not open a name in another user's directory, so it becomes that user.
+# Root must not open files in another user's directory, so switch to that user.
 _AS_OWNER = """script=$1 && shift
 user=$(stat -L -c %u:%g -- "${1%/*}/") || exit 3
 test "$(id -u)" != 0 || test "${user%:*}" = 0 ||
@@ -55,7 +55,7 @@ overwrite() { cat "$1" 1<>"$file" && truncate -r "$1" "$file" && sync "$file"; }
 
 @dataclass(frozen=True, slots=True)
 class Sources:
-    """A project at one moment. `files`: in the order in which they override each other. `env_files`: by path."""
+    """A snapshot of a project's files. `files` are in override order, and `env_files` are keyed by path."""
 
     model: Model = field(repr=False)
     files: tuple[ComposeFile, ...]
@@ -68,7 +68,7 @@ class Sources:
 
 
 def find_file(files: Sequence[ComposeFile], service: str, *path: str) -> ComposeFile:
-    """Return the last file that sets this value of the service, or else its block, or else the service."""
+    """Return the last file that defines a service's setting, falling back to its parent block, then the service."""
     for wanted in (path, path[:-1], ()):
         for file in reversed(files):
             if file.find("services", service, *wanted) is not None:
@@ -96,16 +96,19 @@ class Project:
         return await self.preview()
 
     async def preview(self, *, undo: Sequence[FileEdit] = (), apply: Sequence[FileEdit] = ()) -> Model:
-        """Return the model that Compose will resolve after `rewrite`. Changes no file.
+        """Return the model that Compose would resolve after these edits, without changing any file.
 
-        If the profiles cannot be resolved together, the model has only the profiles in use.
+        If the profiles cannot all be resolved together, the model includes only those in use.
         """
         undo, apply = ([edit for edit in edits if not edit.file.volume] for edits in (undo, apply))
         texts = {file.path: after for file, before, after in await self._plan_rewrite(undo, apply) if after != before}
         return await self._run_with_profiles(partial(self._resolve, texts))
 
     async def recreate(self, service: str, *options: str, start: bool) -> None:
-        """Bring the service's container in line with the files. Anonymous volumes are kept. `options`: of `up`."""
+        """Update the service's container to match the files, keeping anonymous volumes.
+
+        `options` are passed to `up`.
+        """
         up = ("up", "--detach" if start else "--no-start", "--no-deps", "--no-build", "--pull", "missing", *options)
 
         async def run(profiles: Sequence[str]) -> None:
@@ -115,7 +118,10 @@ class Project:
         await self._run_with_profiles(run)
 
     async def would_recreate(self, *services: str) -> bool:
-        """Whether `up -d` would replace or remove a container of these services. `config --hash` is unreliable."""
+        """Return whether `up -d` would replace or remove a container of these services.
+
+        Uses a dry run, because `config --hash` is unreliable.
+        """
         dry_run = ("--dry-run", "up", "--no-start", "--no-deps", "--no-build", "--pull", "never", *services)
 
         async def run(profiles: Sequence[str]) -> bool:
@@ -135,7 +141,7 @@ class Project:
         return await run([f"--profile={name}" for name in await self._list_used_profiles()])
 
     async def _list_used_profiles(self) -> set[str]:
-        """For each service with a container, return its profile with the fewest services that have none."""
+        """Return one profile for each service in use, choosing the profile that enables the fewest unused services."""
         used = {one.service for one in await self._docker.list_services()}
         used |= {node.service for node in self._docker.project.nodes.values()}
         profiles: dict[str, list[str]] = {}
@@ -158,7 +164,7 @@ class Project:
         return model
 
     async def _redirect_includes(self, texts: Mapping[str, str], mirror: str) -> Mapping[str, str]:
-        """Add the files that include another one by its absolute path, which would lead out of the mirror."""
+        """Return `texts` with absolute include paths rewritten to point into the mirror directory."""
         redirected = dict(texts)
         if texts.keys() - {*self._docker.project.files}:
             for file in await self.read_compose_files():
@@ -194,7 +200,7 @@ class Project:
         return places
 
     async def read_compose_files(self) -> tuple[ComposeFile, ...]:
-        """Return the project's files, after those that they include."""
+        """Return the project's Compose files, with included files first."""
         files: dict[str, ComposeFile] = {}
         pending = list(self._docker.project.files)
         while pending and len(files) < _INCLUDES_MAX:
@@ -221,7 +227,7 @@ class Project:
         return (await self._docker.call(self._build_command(file, _WRITABLE))).code == 0
 
     async def write(self, file: File, before: str, after: str) -> None:
-        """Replace the content if it is still `before`. Owner, mode and links stay."""
+        """Replace a file's content if it still equals `before`, preserving its owner, mode and links."""
         if after != before:
             digests = (hashlib.sha256(text.encode()).hexdigest() for text in (before, after))
             argv = (*self._build_command(file, _WRITE), *digests)
@@ -230,9 +236,9 @@ class Project:
     async def rewrite(
         self, *, undo: Sequence[FileEdit] = (), apply: Sequence[FileEdit] = (), dry_run: bool = False
     ) -> None:
-        """Undo some edits and apply others, with one write for each file. Files with new lines are written first.
+        """Undo and apply edits, writing each file once. Files with edits to apply are written first.
 
-        Nothing is written if one of the edits conflicts.
+        Nothing is written if any edit conflicts.
         """
         changes = await self._plan_rewrite(undo, apply)
         for change in () if dry_run else changes:

@@ -1,4 +1,4 @@
-"""Starts a copy of a node with another image: before an upgrade, and before a rollback."""
+"""Test starts of a copy of a node with a different image, before an upgrade or a rollback."""
 
 from __future__ import annotations
 
@@ -23,14 +23,14 @@ from shardlift.model.access import ComposeNode
 from shardlift.releases.node_storage import limit_caches
 
 _START_TIMEOUT_S, _IDLE_S, _FREE_MIB = 240, 120, 64
-_ALL_INTERFACES = "0.0.0.0"  # noqa: S104 - it stays, because it enables the bootstrap checks
+_ALL_INTERFACES = "0.0.0.0"  # noqa: S104 - kept because it enables the bootstrap checks
 _PLACEHOLDER = re.compile(r"\$\{(\w+)(?::([^$}]*))?\}")
 _ADDRESS = re.compile(r"(network|http|transport)\.(host|bind_host|publish_host)")
 
 
 @dataclass(frozen=True, slots=True)
 class ComposeRehearsal:
-    """The rehearsals of one node. `plan`: its upgrade, which is still to come or has happened."""
+    """The rehearsals of one node. `plan` is the node's pending or completed upgrade."""
 
     services: Services
     node: ComposeNode
@@ -56,7 +56,7 @@ class ComposeRehearsal:
     async def rehearse(
         self, unit: str, package: str, version: str, files: Mapping[str, bytes], *, metadata: bool = True
     ) -> Rehearsal:
-        """Implement `Rehearser`. `unit` is the current version here."""
+        """Test-start a copy of the node. Implements `Rehearser`, with the current version passed as the unit."""
         del package
         if version == unit:
             return await self._start_current(metadata=metadata)
@@ -64,7 +64,7 @@ class ComposeRehearsal:
         return await self._start(self.plan.staged, model, files, metadata=metadata)
 
     async def rehearse_rollback(self, key: str) -> Rehearsal:
-        """A failure counts only if the current version starts in the same sandbox."""
+        """Test-start the old version. A failure counts only if the current version starts in the same sandbox."""
         settings, files = self.plan.settings, {}
         for name, edit in settings.files.items():
             current = await self.services.read_file(self.container, f"{self.node.config}/{name}")
@@ -119,6 +119,6 @@ def _list_roles(settings: Mapping[str, str], variables: Mapping[str, str | None]
 
 
 def _isolate(settings: Mapping[str, str]) -> dict[str, str]:
-    """Return the settings with which the copy opens its HTTP port alone, and with only a loopback interface."""
+    """Return the settings that let a node open its HTTP port with no peers and only a loopback interface."""
     addresses = (name for name, value in settings.items() if _ADDRESS.fullmatch(name) and value != _ALL_INTERFACES)
     return dict.fromkeys(addresses, "127.0.0.1") | {"discovery.initial_state_timeout": "3s"}

@@ -35,10 +35,10 @@ _OUT_OF_MEMORY = re.compile(r"java\.lang\.OutOfMemoryError")
 
 @dataclass(frozen=True, slots=True)
 class Launch:
-    """One start of the copy.
+    """The parameters for starting a sandboxed copy of a node.
 
-    `model`: the project, as Compose resolves it from the edited files. `environment`: the sandbox's own variables and
-    settings, with None for an unset one. `files`: replaced configuration files.
+    `model`: the project as resolved from the edited files. `environment`: sandbox-specific variables and settings,
+    where None unsets one. `files`: replacement configuration files.
     """
 
     model: Model = field(repr=False)
@@ -52,11 +52,11 @@ class Launch:
 
 
 class UnclearStartError(DriverError):
-    """The copy has neither started nor failed for a reason of its own."""
+    """The sandboxed node timed out or ran out of memory, so the result is inconclusive."""
 
 
 class NodeCopy:
-    """The sandbox of a project. There is at most one, because it needs the cluster lease."""
+    """A project's sandbox. There is at most one, because using it requires the cluster lease."""
 
     def __init__(self, services: Services, node: ComposeNode) -> None:
         self._services, self._docker, self._node = services, services.docker, node
@@ -82,7 +82,7 @@ class NodeCopy:
         await self._docker.run("docker", "exec", "--user=0", self._name, *chown, action="create the sandbox")
 
     async def call(self, verb: str, *words: str, key: str = "-", stdin: bytes = b"", timeout_s: float = 900) -> bytes:
-        """Run a verb of `shell/container.sh` in the supervisor."""
+        """Run a subcommand of `shell/container.sh` in the supervisor container."""
         argv = ("docker", "exec", "--interactive", self._name, *build_program(verb, key, *words))
         result = await self._docker.call(argv, stdin=stdin, timeout_s=timeout_s)
         if re.search(r"(?i)no such container|is not running", result.stderr):
@@ -95,7 +95,10 @@ class NodeCopy:
         return Answer(await self.call("fill", "yes" if metadata else "no", below, key=key))
 
     async def start(self, container: Container, launch: Launch) -> str | None:
-        """Start the copy, and wait for its HTTP port. Return the cause if it exits. An earlier start is killed."""
+        """Start the sandboxed node and wait for its HTTP port. Return the cause if it exits, otherwise None.
+
+        Any previous instance is killed first.
+        """
         docker, name = self._docker, f"{self._name}-node"
         await docker.call(("docker", "rm", "--force", "--volumes", name))
         model = self._build_model(launch.model, container, launch, name)
@@ -124,7 +127,7 @@ class NodeCopy:
         await self._docker.run("sh", "-c", _REMOVE, f"--filter={self._filter}", action="remove the sandbox")
 
     def _list_volumes(self) -> dict[str, str]:
-        """Return the path that each volume replaces."""
+        """Map each sandbox volume name to the node path that it replaces."""
         data = {f"data{number}": path for number, path in enumerate(self._node.data_paths, 1)}
         return {"config": self._node.config, **data}
 
@@ -169,5 +172,5 @@ class NodeCopy:
 
 
 def _escape(text: str) -> str:
-    """Compose interpolates the model again."""
+    """Escape dollar signs, because Compose interpolates the model a second time."""
     return text.replace("$", "$$")

@@ -1,4 +1,4 @@
-"""Plans changes to the `environment` and `labels` of one service, without changing any other service. Pure."""
+"""Planning of edits to one service's environment and labels that affect no other service. Performs no I/O."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from shardlift.hosts.compose.project import Sources, find_file
 
 
 class ServiceEditor:
-    """Collects `edits`. Each builds on those before it, starting with `earlier`.
+    """A builder for a sequence of edits to one service, applied on top of the `earlier` edits.
 
-    Change each entry only once, or the edits cannot be applied a second time. All methods raise DriverError.
+    Change each entry only once, or the edits cannot be applied a second time. Methods raise DriverError on failure.
     """
 
     def __init__(self, sources: Sources, service: str, earlier: Sequence[FileEdit] = ()) -> None:
@@ -24,7 +24,7 @@ class ServiceEditor:
         self.edits: list[FileEdit] = []
 
     def set_entry(self, block: str, name: str, value: str | None) -> None:
-        """None unsets a variable, also one that comes from an anchor, an `env_file` or another file."""
+        """Set an entry in a block. None unsets a variable, even one from an anchor, an `env_file` or another file."""
         file = self._open_block(block, name)
         self._record(file, file.set_value(("services", self._service, block, name), value))
 
@@ -33,7 +33,10 @@ class ServiceEditor:
         self._record(file, file.remove(("services", self._service, "environment", name)))
 
     def rename_variable(self, name: str, new_name: str, value: str) -> None:
-        """Keep the value as it is written, because it may refer to a variable. `value`: as Compose has resolved it."""
+        """Rename a variable, keeping its value as written because it may refer to other variables.
+
+        `value`: the resolved value, used as a fallback.
+        """
         file, path = self._open_block("environment", name), ("services", self._service, "environment", name)
         if text := file.rename(path, new_name):
             self._record(file, text)

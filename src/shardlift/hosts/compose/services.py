@@ -1,7 +1,7 @@
-"""Stops, holds and starts the containers of nodes.
+"""Lifecycle operations for node containers: stop, hold and start.
 
-Docker has no switch that keeps a container stopped: a reboot or the user's `up -d` would start it. So a hold replaces
-the service's program in the user's own file.
+Docker cannot keep a container stopped: a reboot or the user's `up -d` would start it. A hold therefore replaces the
+service's entrypoint with a placeholder in the user's own file.
 """
 
 from __future__ import annotations
@@ -31,9 +31,10 @@ _START_ACTIONS = frozenset({"configs", "secrets", "pre_start", "post_start"})
 
 
 class Services:
-    """One project, for the life of a process. `editing` serializes changes of its files.
+    """The services of one Compose project, shared for the lifetime of a process.
 
-    `planning` serializes the work that all nodes share, and `attaching` the work on sidecars.
+    The `editing` lock serializes file changes, `planning` the work that all nodes share, and `attaching` the work on
+    sidecars.
     """
 
     def __init__(self, docker: Docker, state_directory: str, helper_image: str) -> None:
@@ -62,7 +63,10 @@ class Services:
         await self.docker.pull(self.helper_image, PULL_REMEDY)
 
     async def open_helper(self, node: ComposeNode) -> Helper:
-        """Return the helper for a node's mounts. After `docker compose down`, a stopped container provides them."""
+        """Return a helper with the node's mounts.
+
+        After `docker compose down`, first create a stopped container for them.
+        """
         if (container := await self.find(node.service)) is None:
             await self.project.recreate(node.service, start=False)
         return self.make_helper(node, container or await self.require(node.service))
@@ -76,7 +80,10 @@ class Services:
         return await stop_service(self.docker, service, timeout_s)
 
     async def _record_sidecars(self, service: str) -> None:
-        """After the stop, a sidecar that has exited with its parent would look like one that the user has stopped."""
+        """Record the service's running sidecars before it stops.
+
+        Afterward, a sidecar that exited with its parent would look like one that the user stopped.
+        """
         containers = await self.docker.list_services()
         nodes = {node.service for node in self.docker.project.nodes.values()}
         if sidecars := [one for one in list_sidecars(containers, service) if one.service not in nodes]:
@@ -86,13 +93,16 @@ class Services:
                     state.sidecars.setdefault(sidecar.service, sorted(parents))
 
     async def replace(self, service: str, *, force: bool) -> None:
-        """Recreate and start a service that is not a node. `force`: even if Compose sees no change."""
+        """Recreate and start a service that is not a node. With `force`, recreate it even if Compose sees no change."""
         await self.pending_edits.require_none(service)
         await self.project.recreate(service, *(["--force-recreate"] if force else []), start=True)
         await self.pending_edits.forget(service)
 
     async def hold(self, node: ComposeNode) -> Container:
-        """Replace a stopped node's container with a placeholder, and return that. Raises DriverError if it runs."""
+        """Replace a stopped node's container with a placeholder and return it.
+
+        Raises DriverError if the node is running.
+        """
         service = node.service
         before = await self.find(service)
         if before is not None and before.is_active:
@@ -118,7 +128,7 @@ class Services:
         return held
 
     async def release(self, service: str) -> bool:
-        """Remove the hold from the files, and return whether there was one."""
+        """Remove the service's placeholder from the Compose files, and return whether there was one."""
         released = False
         async with self.editing:
             for file in await self.project.read_compose_files():
@@ -128,7 +138,7 @@ class Services:
         return released
 
     async def start(self, node: ComposeNode) -> Container:
-        """Start a node unless it runs. Only a node that a task has changed gets a new container."""
+        """Start a node unless it is running. Its container is recreated only if a task has changed the node."""
         service, state = node.service, await self.state.read()
         container = await self.find(service)
         if container is None or container.status != "running" or container.is_held:
@@ -137,7 +147,7 @@ class Services:
                     f"{service} must stay stopped, because its image and its data may not match",
                     remedy="retry the rollback or the rejection, which completes it",
                 )
-            if container is not None and container.status == "restarting":  # `docker start` would not end its pause
+            if container is not None and container.status == "restarting":  # `docker start` would not skip the backoff
                 await self.stop(service, 0)
             if service in state.data_sources:
                 await self.pending_edits.require_none(service)
@@ -149,7 +159,7 @@ class Services:
         return container
 
     async def _start_container(self, container: Container) -> None:
-        """Only Compose runs hooks, and copies inline configs and secrets into a new container when it starts it."""
+        """Start a container. Use Compose for a new one with hooks, configs or secrets, which `docker start` ignores."""
         service = container.service
         if container.status == "created":
             definition = (await self.project.resolve())["services"][service]
@@ -159,7 +169,10 @@ class Services:
         await self.docker.run("docker", "start", container.id, action=f"start {service}")
 
     async def _recreate_verified(self, node: ComposeNode, state: State) -> Container:
-        """Create the container, and check its image and its data mounts before it starts. Otherwise hold it again."""
+        """Recreate the container without starting it, and verify its image and data mounts.
+
+        On a mismatch, put the service back on hold and raise DriverError.
+        """
         service = node.service
         await self.project.recreate(service, "--timeout=0", start=False)
         await self.pending_edits.forget(service)
@@ -191,7 +204,7 @@ class Services:
             return None if content is None else content.read()
 
     async def read_log(self, container: Container, lines: int, *options: str) -> tuple[str, ...]:
-        """Return the last lines of its output, without passwords. `options` are those of `docker logs`."""
+        """Return the tail of a container's log with passwords masked. `options` are passed to `docker logs`."""
         script = 'docker logs --tail "$0" "$@" 2>&1'
         result = await self.docker.call(("sh", "-c", script, str(lines), *options, container.id))
         return tuple(map(mask_passwords, container.mask_secrets(result.stdout.decode(errors="replace")).splitlines()))

@@ -1,4 +1,4 @@
-"""Translates a node's settings for a new version, wherever the project has them: variables or mounted files."""
+"""Translation of a node's settings for a new version, in both environment variables and mounted files."""
 
 from __future__ import annotations
 
@@ -28,9 +28,10 @@ Variables = Mapping[str, str | None]
 
 @dataclass(frozen=True, slots=True)
 class SettingsChange:
-    """`environment`: the changed variables, with None for an unset one.
+    """The planned changes to a node's settings.
 
-    `files`: the edits of mounted files, by their name in the configuration directory.
+    `environment`: the changed variables, with None for an unset one. `files`: the edits of mounted files, by their name
+    in the configuration directory.
     """
 
     environment_edits: tuple[FileEdit, ...] = ()
@@ -43,7 +44,10 @@ class SettingsChange:
         return *self.files.values(), *self.environment_edits
 
     def with_file(self, container: Container, directory: str, name: str, own: bytes, change: Change) -> SettingsChange:
-        """Add the change of a configuration file. A file of the image needs none, because the new image replaces it."""
+        """Return a copy that includes a change to a mounted configuration file.
+
+        Files that are not mounted are ignored, because the new image replaces them.
+        """
         path = f"{directory}/{name}"
         mount = container.find_mount(path)
         if mount is None or change.content == own:
@@ -54,9 +58,9 @@ class SettingsChange:
 
 
 def decode_setting(variable: str) -> str | None:
-    """Return the setting that the vendors' images take from this variable, or None.
+    """Return the engine setting that an environment variable sets in the official images, or None.
 
-    Elasticsearch also accepts `ES_SETTING_NODE_NAME`, in which `_` stands for a dot, and `__` for an underscore.
+    Elasticsearch also accepts `ES_SETTING_NODE_NAME`, in which `_` stands for a dot and `__` for an underscore.
     """
     if variable.startswith(_ENCODED):
         return variable.removeprefix(_ENCODED).replace("_", ".").replace("..", "_").lower()
@@ -64,7 +68,7 @@ def decode_setting(variable: str) -> str | None:
 
 
 def list_settings(environment: Variables) -> dict[str, str]:
-    """Return the settings that these variables give the engine."""
+    """Return the engine settings defined by these environment variables."""
     return {name: value for variable, value in environment.items() if value and (name := decode_setting(variable))}
 
 
@@ -76,7 +80,7 @@ async def translate_node_settings(
     project: Project, sources: Sources, container: Container, directory: str, own: bytes, *, source: Release,
     target: Release,
 ) -> SettingsChange:  # fmt: skip
-    """Return the changes of a node's variables, and of its settings file, whose content is `own`."""
+    """Translate a node's environment variables and settings file for the target release."""
     name, environment = f"{source.engine}.yml", get_environment(sources.model, container.service)
     before = list_settings(environment)
     if _SECURITY in before or _SECURITY in parse_settings(own, name):  # the translation requires it in each file
@@ -94,7 +98,7 @@ async def translate_node_settings(
 async def remove_bootstrap_variables(
     project: Project, sources: Sources, service: str, release: Release
 ) -> SettingsChange:
-    """Return the change that keeps an emptied node from bootstrapping a new cluster."""
+    """Plan the removal of the variables with which a node without data could bootstrap a new cluster."""
     settings = list_settings(get_environment(sources.model, service))
     after = {key: value for key, value in settings.items() if key not in BOOTSTRAP}
     return await plan_environment(project, sources, service, after, release)
@@ -103,11 +107,11 @@ async def remove_bootstrap_variables(
 async def plan_environment(
     project: Project, sources: Sources, service: str, after: Mapping[str, str], release: Release
 ) -> SettingsChange:
-    """Return edits from which Compose resolves exactly these settings. Raises DriverError if there are none.
+    """Plan the edits that give the service exactly the settings in `after`. Raises DriverError if that is impossible.
 
     Deleting a line can reveal an inherited value, which is then unset. Compose fills an unset variable from `.env`, and
-    Compose 2.26 also from an `env_file`. So the last resort is an empty value. The entrypoints ignore that, but
-    Elasticsearch 8 and later refuse to start.
+    Compose 2.26 also from an `env_file`, so the last resort is an empty value. The entrypoints ignore empty values, but
+    Elasticsearch 8 and later refuse to start with one.
     """
     accepts_empty = release.is_opensearch or release.version.major < 8  # noqa: PLR2004
     environment = get_environment(sources.model, service)

@@ -24,7 +24,7 @@ _TEMPORARY = ("/tmp", "/var/tmp", "/run", "/var/run", "/var/cache", "/var/log") 
 
 
 async def check_sidecars(services: Services, sources: Sources, parent: Container) -> AsyncIterator[Finding]:
-    """Yield what recreating the sidecars of this container would change or lose."""
+    """Yield findings about the effects of recreating this container's sidecars."""
     project = services.docker.project
     nodes = {node.service for node in project.nodes.values()}
     for sidecar in list_sidecars(await services.docker.list_services(), parent.service):
@@ -45,7 +45,7 @@ async def check_sidecars(services: Services, sources: Sources, parent: Container
 
 
 async def check_foreign_sidecars(services: Services, parent: Container) -> AsyncIterator[Finding]:
-    """Shardlift does not have the definitions of containers outside the project, so it cannot recreate them."""
+    """Warn about sidecars outside the project, which Shardlift cannot recreate because it lacks their definitions."""
     for container in await services.docker.list_containers("status=running"):
         is_foreign = container.get_label("project") != services.docker.project.name
         if is_foreign and any(map(parent.has_name, container.namespaces_from)):
@@ -67,7 +67,7 @@ async def _list_own_files(services: Services, container: Container) -> list[str]
 
 
 async def reattach_sidecars(services: Services) -> list[str]:
-    """Restart or recreate each recorded sidecar whose parents are running again, and return those. Safe to repeat."""
+    """Restart or recreate the recorded sidecars whose parents are running again, and return their names. Idempotent."""
     attached = []
     async with services.attaching:
         state = await services.state.read()
@@ -92,7 +92,7 @@ async def _reattach(services: Services, service: str, parents: Sequence[Containe
 
 
 async def finish_sidecars(services: Services) -> None:
-    """Reattach the sidecars for the last time: one may have exited because its node was not ready yet."""
+    """Reattach the sidecars a final time, in case one exited because its node was not ready yet."""
     for service in await reattach_sidecars(services):
         container = await services.require(service)
         if container.status != "running" and container.exit_code:

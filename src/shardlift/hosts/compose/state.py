@@ -1,6 +1,7 @@
-"""The record of an upgrade, on the Docker host. Any process can continue or undo the upgrade from it.
+"""The upgrade state stored on the Docker host, from which any process can continue or undo an upgrade.
 
-It is outside the data volumes, because the engine's user could otherwise forge the lines that go into the Compose file.
+It is stored outside the data volumes, because the engine's user could otherwise forge lines that are written to the
+Compose file.
 """
 
 from __future__ import annotations
@@ -28,7 +29,10 @@ _DELETE = 'rm -f "$1" && { rmdir "${1%/*}" 2>/dev/null || :; }'
 
 @dataclass(frozen=True, slots=True)
 class ServicePlan:
-    """How one service changes. `staged`: the new image's name until then. Release ids are those of `Node.image_id`."""
+    """The upgrade plan for one service.
+
+    `staged`: the new image's name before the switch. `old_release` is an ID as in `Node.image_id`.
+    """
 
     old_image: str
     old_image_id: str
@@ -54,10 +58,12 @@ class ServicePlan:
 
 @dataclass(slots=True)
 class Upgrade:
-    """`switched`: the services whose files have the new image. `is_final`: the pins are being replaced, or have been.
+    """The plan and progress of a project's upgrade.
 
-    `skipped`: why a Kibana or Dashboards service is not upgraded. `fingerprints`: of each node's metadata before its
-    switch.
+    `switched`: the services whose files refer to the new image.
+    `is_final`: the pins are being replaced, or have been.
+    `skipped`: why a Kibana or Dashboards service is not upgraded.
+    `fingerprints`: a fingerprint of each node's metadata before its switch.
     """
 
     key: str
@@ -77,7 +83,10 @@ class Upgrade:
 
 @dataclass(slots=True)
 class Definition:
-    """A service's definition when it last matched its container. `placeholder`: the ID of the task's own hold."""
+    """A service's definition when it last matched its container.
+
+    `placeholder`: the ID of the placeholder container that the task created.
+    """
 
     digests: dict[str, str]
     placeholder: str = ""
@@ -85,13 +94,16 @@ class Definition:
 
 @dataclass(slots=True)
 class State:
-    """All of these except `upgrade` and `archives` are by service.
+    """The persistent state of a Compose project. All fields except `upgrade` and `archives` are keyed by service.
 
-    `kept`: the key of its rollback data. `archives`: the service and the digest of each saved image, by image ID.
-    `returned`: its last completed rollback attempt. `incomplete`: its image and its data may not match. `data_sources`:
-    the volumes that had its data when it was put on hold. `stopped`: Kibana or Dashboards that must be started again.
-    `sidecars`: the services to which it must be attached again. `definitions`: kept until the task has replaced its
-    container.
+    `kept`: the key of the service's rollback data.
+    `archives`: the service and digest of each saved image, by image ID.
+    `returned`: the last completed rollback attempt.
+    `incomplete`: services whose image and data may not match.
+    `data_sources`: the volumes that held the data when the service was put on hold.
+    `stopped`: Kibana or Dashboards services that must be restarted.
+    `sidecars`: the parent services to which each sidecar must be reattached.
+    `definitions`: recorded definitions, kept until the task has replaced the container.
     """
 
     upgrade: Upgrade | None = None
@@ -115,7 +127,7 @@ _ADAPTER = TypeAdapter(State)
 
 
 class StateFile:
-    """Stores the state of one project in `directory`, as the login user. An empty state leaves no file."""
+    """The file that stores a project's state, accessed as the login user. It is deleted when the state is empty."""
 
     def __init__(self, docker: Docker, directory: str) -> None:
         self._host = docker.host

@@ -1,7 +1,7 @@
-"""Stops the containers of a service.
+"""Graceful shutdown of a service's containers.
 
-Docker signals only process 1. If a shell has started the engine without `exec`, the signal never reaches it, and it is
-killed. The entry scripts of OpenSearch 1.3.7 to 1.3.16 and 2.5 to 2.14 do that, and so do many custom commands.
+Docker signals only process 1. If a shell started the engine without `exec`, the engine never receives the signal and is
+killed. The entrypoints of OpenSearch 1.3.7 to 1.3.16 and 2.5 to 2.14 do this, as do many custom commands.
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ async def _find_wrapped_engines(docker: Docker, container: str) -> list[str]:
 
 
 def select_wrapped_engines(listing: str) -> list[str]:
-    """Return the IDs of the engines that a shell has started. Elasticsearch's launcher stops its own server."""
+    """Return the PIDs of engine processes started by a shell, except servers that Elasticsearch's launcher stops."""
     processes = {pid: (parent, kind) for pid, parent, kind in re.findall(r"(?m)^(\d+) (\d+) (\w+)$", listing)}
 
     def list_ancestors(pid: str) -> set[str]:

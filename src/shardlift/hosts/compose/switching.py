@@ -1,4 +1,4 @@
-"""Applies and undoes the recorded edits of an upgrade. Each function records its intent first, and can be repeated."""
+"""Applying and undoing the recorded edits of an upgrade. Each function records its intent first and is idempotent."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from shardlift.text.readable import some
 
 
 async def switch_forward(services: Services, service: str) -> None:
-    """Give a stopped service its new image and settings in the files. No other service may change."""
+    """Write a stopped service's new image and settings to the files. Fails if another service would change."""
     async with services.editing:
         async with services.state.update() as state:
             upgrade = _get_upgrade(state)
@@ -35,7 +35,7 @@ async def switch_forward(services: Services, service: str) -> None:
 
 
 async def finalize_files(services: Services) -> None:
-    """Replace the pins by the final edits. If that has an effect that was not planned, the pins stay."""
+    """Replace the per-service image pins with the final edits. Keep the pins if that has any unplanned effect."""
     async with services.editing:
         async with services.state.update() as state:
             upgrade = _get_upgrade(state)
@@ -55,7 +55,7 @@ async def finalize_files(services: Services) -> None:
 
 
 async def switch_back(services: Services, service: str) -> None:
-    """Give a stopped service its old image and settings in the files. All others keep the new version."""
+    """Restore a stopped service's old image and settings in the files. Other services keep the new version."""
     async with services.editing:
         upgrade = _get_upgrade(await services.state.read())
         plan = upgrade.plans[service]

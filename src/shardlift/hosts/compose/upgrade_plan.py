@@ -1,4 +1,4 @@
-"""Plans all changes of an upgrade in a project: images, settings, and the final edits. Changes nothing."""
+"""Read-only planning of a project's upgrade: images, settings and final edits."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ Nodes = Mapping[str, tuple[ComposeNode, str, Release]]
 
 
 async def plan_upgrade(services: Services, nodes: Nodes, target: Image, key: str) -> Upgrade:
-    """Return the plan for at least one node. Raises DriverError if the user must change something first."""
+    """Plan the upgrade of one or more nodes. Raises DriverError if the user must change something first."""
     sources, version = await services.project.load(), str(target.version)
     oldest = min((release for _, _, release in nodes.values()), key=lambda release: release.version)
     if oldest.engine is not target.engine:
@@ -85,7 +85,10 @@ async def _plan_settings(
 
 
 def _require_separate_builds(plans: Mapping[str, ServicePlan]) -> None:
-    """If a built image keeps its name, the switch moves that name. No other node may use it."""
+    """Raise DriverError if several nodes share a built image whose name does not change.
+
+    The switch moves that name to the new image, which would affect all of them.
+    """
     names = [plan.old_image for plan in plans.values() if plan.image.new_image is None]
     for name in names:
         if names.count(name) > 1:

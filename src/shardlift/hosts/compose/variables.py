@@ -1,4 +1,4 @@
-"""Finds the variables that a service uses and that only the user's shell can have provided. Pure."""
+"""Detection of service variables that can only have come from the user's shell. Performs no I/O."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _REFERENCE = re.compile(r"\$\{([A-Za-z_]\w{0,200})|(?<!\w)\$([A-Z_][A-Z0-9_]{0,2
 
 
 def parse_env_file(text: str) -> dict[str, str]:
-    """Return each name with the rest of its line. Only Compose knows the values."""
+    """Map each variable name to its raw value. Quoting and interpolation are left to Compose."""
     entries = {}
     for line in text.removeprefix("\ufeff").splitlines():
         name, *value = re.split(r"[=:]", line.strip().removeprefix("export "), maxsplit=1)
@@ -25,13 +25,13 @@ def parse_env_file(text: str) -> dict[str, str]:
 
 
 def list_references(definition: object) -> set[str]:
-    """Return the variables that a part of a file interpolates."""
+    """Return the names of the variables referenced in a part of a Compose file."""
     text = json.dumps(definition).replace("$$", "")
     return {braced or plain for braced, plain in _REFERENCE.findall(text)}
 
 
 def list_missing_variables(names: Iterable[str], env_files: Iterable[str], project: ComposeProject) -> list[str]:
-    """Return those of the variables that Shardlift has no value for, and those that their values depend on."""
+    """Return the undefined variables among `names` and the variables that their values refer to."""
     defined = {name: value for text in env_files for name, value in parse_env_file(text).items()}
     seen, pending, missing = {*project.variables, *INHERITED_VARIABLES}, set(names), []
     while pending := pending - seen:
@@ -44,7 +44,10 @@ def list_missing_variables(names: Iterable[str], env_files: Iterable[str], proje
 
 
 def advise_variables(names: Collection[str], project: ComposeProject) -> str:
-    """An adoption replaces the stored variables, so the options include those too."""
+    """Return advice on how to provide missing variables.
+
+    The suggested options include the stored variables, because adopting the project again replaces them.
+    """
     options = " ".join(f"--compose-env {name}" for name in sorted({*names, *project.variables}))
     file = project.env_files[-1] if project.env_files else ".env"
     return (

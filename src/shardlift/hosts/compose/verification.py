@@ -1,6 +1,6 @@
-"""Repeats the checks during a task, because the files and containers can change after the request.
+"""Checks that are repeated during a task, because files and containers can change after the request.
 
-Each function raises DriverError, or records the definitions that it has found to match their containers.
+Each function either raises DriverError or records the definitions that match their containers.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from shardlift.text.remedy import advise
 
 
 async def verify_node(services: Services, node: ComposeNode, version: str) -> None:
-    """Verify a node and its sidecars before an upgrade or a replacement. `version`: the one that it runs."""
+    """Verify a node and its sidecars before an upgrade or a replacement. `version` is its running version."""
     sources = await services.project.load()
     await _require_none_blocking(check_node(services, sources, node, version))
     await _record_definitions(services, sources, node.service)

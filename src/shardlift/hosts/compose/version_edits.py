@@ -1,4 +1,4 @@
-"""Plans the edits that end an upgrade: they write the version where the user keeps it, such as in `.env`."""
+"""Planning of an upgrade's final edits, which update the version where the user defines it, such as in `.env`."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ Plans = Mapping[str, ServicePlan]
 
 
 class _PinsRequiredError(Exception):
-    """The version cannot be set at its source."""
+    """The version cannot be updated where it is defined, so the per-service pins must stay."""
 
     def __init__(self, cause: str, remedy: str = _KEEP_TAGS) -> None:
         super().__init__(cause)
@@ -37,7 +37,7 @@ class _PinsRequiredError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class _VersionSource:
-    """`variables`: the new value of each variable that the edits change."""
+    """The edits that update the version where it is defined, and the new values of the variables that they change."""
 
     edits: tuple[FileEdit, ...]
     variables: Mapping[str, str]
@@ -124,7 +124,10 @@ def _pin_copies(sources: Sources, after: Model, service: str, plan: ServicePlan,
 
 
 def _is_one_shot(sources: Sources, service: str, containers: Collection[Container]) -> bool:
-    """Whether it has run a job of its own to completion. A server that was stopped can also have the exit code 0."""
+    """Return whether the service is a one-shot job that has completed.
+
+    Exit code 0 is not sufficient, because a stopped server can have it too.
+    """
     definition, own = sources.services.get(service, {}), [one for one in containers if one.service == service]
     has_completed = bool(own) and all(one.status == "exited" and not one.exit_code for one in own)
     is_server = definition.get("restart") in {"always", "unless-stopped"} or bool(definition.get("ports"))
@@ -137,14 +140,17 @@ def _is_one_shot(sources: Sources, service: str, containers: Collection[Containe
 
 
 def _keeps_version(sources: Sources, after: Model, service: str, source: _VersionSource) -> bool:
-    """Whether it has the version only in labels, or through `env_file: .env`. Any other use may select software."""
+    """Return whether the service gets the version only in labels or through `env_file: .env`.
+
+    Any other use could select the software that it runs.
+    """
     passed_on = {f"environment.{name}" for name in source.variables}
     keys = list_changed_keys(flatten_definition(sources.model, service), flatten_definition(after, service))
     return all(key in passed_on or key.startswith("labels.") for key in keys)
 
 
 def _list_unresolved_users(sources: Sources, source: _VersionSource) -> list[str]:
-    """Return the users of the version among the services of profiles that Compose cannot resolve."""
+    """Return the services that use the version and belong to profiles that Compose cannot resolve."""
     users: set[str] = set()
     for file in sources.files:
         for service, definition in (file.resolve("services") or {}).items():

@@ -1,4 +1,4 @@
-"""Parses a Compose file into YAML nodes that know their position in the text. Pure."""
+"""Parsing of a Compose file into YAML nodes with source positions. Performs no I/O."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from shardlift.errors import DriverError
 
 
 class _AliasComposer(Composer):
-    """Gives each alias a node with its own position. By default, an alias has the position of its anchor."""
+    """A YAML composer that gives each alias its own source position instead of that of its anchor."""
 
     def __init__(self, loader: Any = None) -> None:
         super().__init__(loader)
@@ -35,7 +35,7 @@ class _AliasComposer(Composer):
 
 
 def parse_nodes(name: str, text: str) -> tuple[Node | None, dict[Node, Node]]:
-    """Return the root, and the node that each alias refers to. Raises DriverError."""
+    """Parse YAML and return the root node and a map from aliases to their targets. Raises DriverError."""
     reader = YAML(typ="safe", pure=True)
     reader.Composer = _AliasComposer
     try:
@@ -56,7 +56,7 @@ def parse_nodes(name: str, text: str) -> tuple[Node | None, dict[Node, Node]]:
 
 
 def _replace_tabs(line: str) -> str:
-    """Compose accepts tabs anywhere except in indentation, and ruamel does not. Positions stay the same."""
+    """Replace tabs outside the indentation with single spaces. Compose accepts them, but ruamel does not."""
     content = line.lstrip()
     start = 0 if not content or content.startswith("#") else len(line) - len(content)
     return line[:start] + line[start:].replace("\t", " ")
@@ -76,7 +76,7 @@ def list_entries(node: Node | None, *, merged: bool = True) -> Iterator[tuple[st
 
 
 def convert_to_data(node: Node | None) -> Any:
-    """Return dictionaries, lists and strings, with merges applied."""
+    """Convert a YAML node to dictionaries, lists and strings, applying merge keys."""
     if isinstance(node, MappingNode):
         return {name: convert_to_data(value) for name, _, value in reversed(list(list_entries(node)))}
     if isinstance(node, SequenceNode):

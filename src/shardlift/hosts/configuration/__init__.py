@@ -1,1 +1,1 @@
-"""Translation of configuration files to another release or host. Pure."""
+"""Translation of configuration files for another release or host. Performs no I/O."""

@@ -9,15 +9,16 @@ from difflib import unified_diff
 
 from shardlift.errors import DriverError
 
-_CHARACTERS_MAX = 128 * 1024  # ruamel reads some 20,000 a second
+_CHARACTERS_MAX = 128 * 1024  # ruamel parses about 20,000 characters per second
 _SECRET = re.compile(r"((?:password|passphrase|secret|token)[^\s:=]{0,64}[ \t]*[:=][ \t]*)\S[^\r\n]*", re.IGNORECASE)
 
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """A file for the target. `diff` is unified, hides passwords, and is empty if the file stays as it is.
+    """The new content of a configuration file, with a description of the changes.
 
-    `notes` has one sentence for each of the operator's lines that Shardlift changes.
+    `diff` is a unified diff with passwords masked, empty if nothing changes. `notes` has one sentence for each of the
+    operator's lines that Shardlift changes.
     """
 
     content: bytes
@@ -31,7 +32,7 @@ class Change:
 
 
 def decoded(content: bytes) -> str:
-    """Return the text of a file in any encoding that contains ASCII. `encoded` returns the same bytes again."""
+    """Decode a file in any ASCII-compatible encoding. `encoded` restores the original bytes."""
     return content.decode("utf-8", "surrogateescape")
 
 
@@ -40,7 +41,7 @@ def encoded(text: str) -> bytes:
 
 
 def shown(text: str) -> str:
-    """Return the text to show, without the values of passwords."""
+    """Return configuration text for display, with password values masked."""
     return _SECRET.sub(r"\1***", encoded(text).decode("utf-8", "replace"))
 
 

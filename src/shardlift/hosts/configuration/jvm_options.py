@@ -1,6 +1,6 @@
-"""Fits a node's `jvm.options` to another release: the operator's lines stay, and the vendor's defaults are replaced.
+"""Translation of `jvm.options` for another release: keeps the operator's lines and replaces the vendor's defaults.
 
-These functions are pure. So the rehearsal can show the changes, and the upgrade makes the same ones later.
+These functions are pure, so the upgrade makes exactly the changes that the rehearsal showed.
 """
 
 from __future__ import annotations
@@ -25,9 +25,9 @@ _NAME = re.compile(r"-Xmn|-Xss|-Xlog:[^:]*|-XX:[+-]?(?!CompileCommand)\w+|-D[^=]
 
 
 def with_defaults(name: str, own: bytes, new: bytes | None, java: int, old: bytes | Release | None) -> Change:
-    """Merge the new defaults into any file of a release. If that is not possible, the operator's file stays."""
+    """Merge a release's new defaults into a configuration file. If that is not possible, keep the file unchanged."""
     if new is not None and own == old:
-        return Change(new, "", ())  # as any package manager does, without a word
+        return Change(new, "", ())  # silently replace an unmodified file, as package managers do
     if new is not None and old is not None and name == OPTIONS:
         return translate_jvm_options(own, new, java, old)
     if new is not None and isinstance(old, bytes) and name == LOGGING and new != old:
@@ -37,11 +37,15 @@ def with_defaults(name: str, own: bytes, new: bytes | None, java: int, old: byte
 
 
 def translate_jvm_options(own: bytes, new: bytes, java: int, old: bytes | Release) -> Change:
-    """Return the node's file with the defaults of the new release, and with all changes of the operator.
+    """Merge the new release's default JVM options with the operator's changes.
 
-    A line of the operator stays unless Java refuses it. `own`: the node's file. `new`: that of the new release. `java`:
-    the feature release that will run the node. `old`: the file of the present release, or that release if Shardlift
-    does not have the file. Files in jvm.options.d stay, and win, because Java reads them later.
+    The operator's lines are kept unless Java rejects them. Files in jvm.options.d are left alone and take precedence,
+    because Java reads them later.
+
+    `own`: the node's file.
+    `new`: the new release's default file.
+    `java`: the Java feature release that will run the node.
+    `old`: the current release's default file, or the release itself if the file is unavailable.
     """
     text = decoded(own)
     require_short(text, OPTIONS)
@@ -62,7 +66,7 @@ def translate_jvm_options(own: bytes, new: bytes, java: int, old: bytes | Releas
 
 
 def merge_lines(own: bytes, old: bytes, new: bytes) -> bytes:
-    """Return the new content of a file of independent lines, with the changes that `own` has relative to `old`."""
+    """Three-way merge a file of independent lines: apply the changes between `old` and `own` to `new`."""
     mine, before, theirs = (_lines(decoded(content)) for content in (own, old, new))
     deleted = _stripped(before) - _stripped(mine)
     kept = _stripped(mine) - _stripped(before)
@@ -70,7 +74,7 @@ def merge_lines(own: bytes, old: bytes, new: bytes) -> bytes:
 
 
 def _merge(mine: list[str], theirs: list[str], kept: Collection[str], wanted: Callable[[str], bool]) -> str:
-    """Return the wanted lines of the new file, and each line to keep after the one that it follows now."""
+    """Combine the wanted lines of the new file with the kept lines, each placed after its current predecessor."""
     merged: list[str] = []
     matcher = SequenceMatcher(None, [line.strip() for line in mine], [line.strip() for line in theirs], autojunk=False)
     for kind, first, last, new_first, new_last in matcher.get_opcodes():
@@ -98,12 +102,12 @@ def _stripped(lines: Iterable[str]) -> frozenset[str]:
 
 
 def _option(line: str) -> str:
-    """Return the option of a line, without the releases of Java that it is for. Comments stay whole."""
+    """Return an option line without its Java version prefix. Comments are returned whole."""
     return _FOR_JAVA.sub("", line.strip(), count=1)
 
 
 def _is_for(line: str, java: int) -> bool:
-    """Return whether the line is an option, and this release of Java gets it."""
+    """Return whether the line is an option that applies to this Java version."""
     found = _FOR_JAVA.match(line)
     if found is None:
         return line.startswith("-")
@@ -131,7 +135,7 @@ def _why_refused(line: str, java: int) -> str:
 
 
 def _names(lines: Iterable[str], java: int) -> set[str]:
-    """Return what these lines set for this release of Java. Options with the same name exclude each other."""
+    """Return the names of the options that apply to this Java version. Options with the same name conflict."""
     return {_name(_option(line)) for line in lines if _is_for(line, java)}
 
 

@@ -1,4 +1,4 @@
-"""What changes in the settings of a cluster when a node moves to another host. All other text stays. Pure."""
+"""Settings changes for a node's move to another host. Preserves all other text and performs no I/O."""
 
 from __future__ import annotations
 
@@ -23,9 +23,9 @@ _HOST = re.compile(r"[A-Za-z][A-Za-z0-9.-]*")
 
 @dataclass(frozen=True, slots=True)
 class Arrival:
-    """The addresses and the zone of a node on its new host.
+    """A node's addresses and zone on its new host.
 
-    `listens` maps the address and the names in the file to the new ones. `zone`: empty if that of the file stays.
+    `listens` maps the address and host names in the file to the new ones. `zone`: empty to keep the configured zone.
     `attribute`: the node attribute that contains the zone.
     """
 
@@ -36,9 +36,9 @@ class Arrival:
 
 
 def moved_file(own: bytes, file: str, names: Mapping[str, str], arrival: Arrival | None = None) -> bytes:
-    """Return the settings or HOSTS_FILE with the new names of hosts instead of the old ones.
+    """Replace the old host names in a settings file or `HOSTS_FILE` with the new ones.
 
-    `arrival`: set if this is the file of the node that moves.
+    Pass `arrival` only for the file of the node that is moving.
     """
     if file == HOSTS_FILE:
         return encoded(with_names(decoded(own), names))
@@ -50,14 +50,14 @@ def moved_file(own: bytes, file: str, names: Mapping[str, str], arrival: Arrival
 
     text = SettingsFile(own, file).with_values(changed)
     if arrival is not None:
-        # Without a written name, the engine takes that of its host.
+        # Without an explicit node name, the engine would use the host name.
         zone = {ATTRIBUTE + arrival.attribute: arrival.zone} if arrival.zone else {}
         text = _with_texts(_without_bootstrap(text, file), file, {_NAME: arrival.name, **zone})
     return text.encode()
 
 
 def with_forced(own: bytes, file: str, forced: ForcedZones, zones: Collection[str]) -> bytes:
-    """Return the settings with the forced zones that fit data nodes in `zones`, if they have such a list."""
+    """Update the forced awareness zones, if the file sets them, for data nodes in `zones`."""
     settings = SettingsFile(own, file)
     found = settings.settings.get(forced.setting)
     if found is None or "${" in found.value:
@@ -71,7 +71,7 @@ def with_forced(own: bytes, file: str, forced: ForcedZones, zones: Collection[st
 
 
 def host_names(own: bytes, file: str) -> frozenset[str]:
-    """Return the names of hosts that the settings or HOSTS_FILE have."""
+    """Return the host names in a settings file or `HOSTS_FILE`."""
     if file == HOSTS_FILE:
         words = decoded(own).split()
     else:
@@ -83,9 +83,9 @@ def host_names(own: bytes, file: str) -> frozenset[str]:
 
 
 def without_bootstrap(own: bytes, file: str) -> Change:
-    """Return the settings of a node that starts with empty data.
+    """Return the change that removes the initial master nodes setting, for a node that starts without data.
 
-    With the names of the first masters, it would form a cluster of its own if it finds no other node.
+    With that setting, the node would form its own cluster if it found no other node.
     """
     text = SettingsFile(own, file).text
     new = _without_bootstrap(text, file)
@@ -109,12 +109,12 @@ def _with_texts(text: str, file: str, wanted: Mapping[str, str]) -> str:
 
 
 def _text(value: str) -> str:
-    """Return YAML that the engine reads as exactly this text."""
+    """Format a string as a YAML scalar, quoting it if the engine could misinterpret it."""
     return value if _PLAIN.fullmatch(value) else json.dumps(value, ensure_ascii=False)
 
 
 def with_names(text: str, names: Mapping[str, str]) -> str:
-    """Replace whole names and addresses."""
+    """Replace host names and addresses in the text, matching whole words only."""
     if not names:
         return text
     words = "|".join(map(re.escape, sorted(names, key=len, reverse=True)))

@@ -1,7 +1,7 @@
-"""Fits the settings of a node to another release: renames or removes only those that this release refuses.
+"""Translation of node settings for another release. Only settings that the release rejects are renamed or removed.
 
-Operators edit this file, also on nodes that Shardlift created, so all other lines stay. These functions are pure: the
-rehearsal shows the changes, and the upgrade makes the same ones later.
+All other lines are kept, because operators edit this file, even on nodes that Shardlift created. These functions are
+pure, so the upgrade makes exactly the changes that the rehearsal showed.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ _ROLE_FLAGS = {
     "node.transform": "transform",
     "node.voting_only": "voting_only",
 }
-# What the engines take for booleans: `y` and `n` are not among them, and in quotes only true and false.
+# The values that the engines accept as booleans: not `y` or `n`, and only true and false if quoted.
 _BOOLEANS = {
     form: word in ("true", "yes", "on")
     for word in ("true", "yes", "on", "false", "no", "off")
@@ -60,7 +60,7 @@ class Release:
 
 
 def role_words(roles: tuple[str, ...], release: Release) -> tuple[str, ...]:
-    """Return the roles with the names of this release: `cluster_manager` since OpenSearch 2.0, otherwise `master`."""
+    """Return the role names that the release uses, such as `cluster_manager` for `master` since OpenSearch 2.0."""
     manager = "cluster_manager" if release.is_opensearch and release.version.major >= 2 else "master"  # noqa: PLR2004
     words: list[str] = []
     for role in roles:
@@ -80,7 +80,7 @@ def has_role_list(release: Release) -> bool:
 
 
 def translate_settings(own: bytes, source: Release, target: Release) -> Change:
-    """Return the settings of a node that an operator has set up. Raises DriverError if they must decide."""
+    """Translate the settings of an adopted node. Raises DriverError if a change needs the operator's decision."""
     file = SettingsFile(own, f"{source.engine}.yml")
     if source.engine is not target.engine:
         raise DriverError(
@@ -100,9 +100,9 @@ def translate_settings(own: bytes, source: Release, target: Release) -> Change:
 def translate_created(
     own: bytes, source: EngineKind, target: Release, fixed: Mapping[str, object], defaults: Mapping[str, object]
 ) -> Change:
-    """Return the settings of a node that Shardlift has created. It may have another engine, and its data may be new.
+    """Translate the settings of a node that Shardlift created. The node may change engines or start without data.
 
-    `fixed` are settings with new values. `defaults` are for files that lack them.
+    `fixed`: settings to overwrite. `defaults`: settings to add if they are missing.
     """
     file = SettingsFile(own, f"{source}.yml")
     edits, notes = Edits(), list[str]()
@@ -127,7 +127,7 @@ def translate_created(
 
 
 def _translated(own: bytes, file: SettingsFile, target: Release, edits: Edits, notes: list[str]) -> Change:
-    """Return the file with these edits, and without what the target refuses."""
+    """Apply the edits, and rename or remove the settings that the target release rejects."""
     _replace_role_flags(file.settings, target, edits, notes)
     _rename(file.settings, target, edits.names, notes)
     if edits == Edits():
@@ -140,12 +140,12 @@ def _is_elasticsearch_8(release: Release) -> bool:
 
 
 def _roles(setting: Setting) -> tuple[str, ...]:
-    """Return the items of `node.roles`, which may also be text with commas."""
+    """Parse `node.roles`, which is either a list or a comma-separated string."""
     return tuple(word.strip() for words in setting.words for word in words.split(",") if word.strip())
 
 
 def _replace_role_flags(settings: Mapping[str, Setting], target: Release, edits: Edits, notes: list[str]) -> None:
-    """Replace the booleans by a list that gives the node the same roles, if the target refuses them."""
+    """Replace the boolean role settings with an equivalent `node.roles` list if the target rejects them."""
     flags = [name for name in _ROLE_FLAGS if name in settings]
     if not flags or "node.roles" in settings or not _is_elasticsearch_8(target):
         return
@@ -175,7 +175,7 @@ def _replace_role_flags(settings: Mapping[str, Setting], target: Release, edits:
 def _rename(
     settings: Mapping[str, Setting], target: Release, new_names: dict[str, str | None], notes: list[str]
 ) -> None:
-    """Find a new name for each setting that the target refuses, or None to remove it."""
+    """Record a new name in `new_names` for each setting that the target rejects, or None to remove it."""
     for name, setting in settings.items():
         word = ",".join(setting.words)
         value = str(_BOOLEANS[word]).lower() if word in _BOOLEANS else word

@@ -1,6 +1,6 @@
-"""Change settings in the text of a YAML file, and leave all other text as the operator wrote it.
+"""In-place editing of YAML settings files that preserves comments, order, anchors and all other text.
 
-We read the file as the engines do, with SnakeYAML. So comments, order and anchors stay.
+Parsing follows SnakeYAML, which the engines use.
 """
 
 from __future__ import annotations
@@ -26,11 +26,13 @@ _NO_VALUE = re.compile(r" *:(?: +\*[^\s,\[\]{}]+)?")  # a key without a value, o
 
 @dataclass(frozen=True, slots=True)
 class Setting:
-    """A key of the file with its value, or a section. Positions count characters, and `end` is where the value ends.
+    """A setting or section in a YAML file. Positions are character offsets, and `end` is the end of the value.
 
-    `prefix` is what the sections around the key add to its name. `value` is the text, also if the file has an alias.
-    `words` are the items of a list, or the value itself. `parts` are the settings of a section. `in_line`: the section
-    is written in braces.
+    `prefix`: the part of the name that comes from enclosing sections.
+    `value`: the source text of the value, with an alias resolved.
+    `words`: the items of a list, or the single scalar value.
+    `parts`: the entries of a section.
+    `in_line`: the section is written in flow style, with braces.
     """
 
     prefix: str
@@ -56,9 +58,9 @@ class Setting:
 
 @dataclass(frozen=True, slots=True)
 class Edits:
-    """What changes: the new names of settings (None removes one), new values, and new settings. Values are YAML.
+    """Changes to a settings file: renames (None removes a setting), new values and additions. Values are YAML text.
 
-    New settings go to the place of the first one that has another name now, or else to the end.
+    Additions are inserted at the first renamed or removed setting, or else at the end.
     """
 
     names: dict[str, str | None] = field(default_factory=dict)
@@ -71,7 +73,10 @@ _Edit = tuple[int, int, str]
 
 
 class SettingsFile:
-    """The settings of a file, by their full names. Raises DriverError if Shardlift or the engine cannot read it."""
+    """A parsed settings file, indexed by full setting name.
+
+    Raises DriverError if Shardlift or the engine cannot parse it.
+    """
 
     def __init__(self, content: bytes, name: str) -> None:
         self.name = name
@@ -83,7 +88,7 @@ class SettingsFile:
         self.settings: Mapping[str, Setting] = {one.name: one for entry in self._entries for one in entry.settings()}
 
     def changed(self, edits: Edits) -> str:
-        """Return the new text. Raises DriverError if other settings would change, too."""
+        """Return the edited text. Raises DriverError if other settings would also change."""
         text, entries = self._body, self._entries
         first = next((entry for entry in entries if any(one.name in edits.names for one in entry.settings())), None)
         indent = text[_line_start(text, entries[0].start) : entries[0].start] if entries else ""
@@ -100,20 +105,20 @@ class SettingsFile:
         return self._with_changes(changes)
 
     def with_values(self, change: Callable[[Setting, str], str]) -> str:
-        """Return the text with other values. `change` gets a setting and the text after its name."""
+        """Return the text with each value replaced by the result of `change(setting, text_after_key)`."""
         changes = [
             (one.key_end, one.end, change(one, self._body[one.key_end : one.end])) for one in self.settings.values()
         ]
         return self._with_changes(changes)
 
     def _with_changes(self, changes: Iterable[_Edit]) -> str:
-        """Return the whole file with these changes, and with its own line endings."""
+        """Apply replacements to the original text, preserving its line endings and byte order mark."""
         changed = _apply(self._original, changes)
         only_returns = "\r" in self._original and "\n" not in self._original
         return self._mark + (changed.replace("\n", "\r") if only_returns else changed)
 
     def _require_settings(self, text: str, edits: Edits) -> None:
-        """Read the new text again. Raises DriverError unless it has exactly the expected settings."""
+        """Parse the edited text, and raise DriverError unless it has exactly the expected settings."""
         expected = dict(edits.added)
         for name, one in self.settings.items():
             if (new := edits.names.get(name, name)) is not None:
@@ -131,7 +136,7 @@ class SettingsFile:
 
 
 class _Scanner(Scanner):
-    """Accepts tabs after a plain value, as SnakeYAML does. ruamel refuses them."""
+    """A YAML scanner that accepts tabs after a plain value, like SnakeYAML and unlike ruamel."""
 
     def scan_plain_spaces(self, indent: Any, start_mark: Any) -> Any:
         length = 0
@@ -199,7 +204,7 @@ def _entries(section: MappingNode, text: str, prefix: str, file: str) -> Iterato
         value_start, end = value.start_mark.index, _content_end(value, text)
         content = text[value_start:end]
         parts: tuple[Setting, ...] = ()
-        # For an alias, ruamel gives the place of the value further up in the file. For no value, that of the next key.
+        # ruamel reports the anchor's position for an alias, and the next key's position for an empty value.
         if value_start < start or value.start_mark.index == value.end_mark.index:
             found = _NO_VALUE.match(text, key_end)
             end = found.end() if found else key_end
@@ -215,7 +220,7 @@ def _words(value: Node) -> tuple[str, ...]:
 
 
 def _content_end(node: Node, text: str) -> int:
-    """Return where the last value of the node ends. ruamel also counts the comments and empty lines after it."""
+    """Return the end offset of a YAML node, without the trailing comments and blank lines that ruamel includes."""
     while isinstance(node, CollectionNode) and not node.flow_style and node.value:
         last = node.value[-1]
         node = last[1] if isinstance(last, tuple) else last
@@ -225,12 +230,15 @@ def _content_end(node: Node, text: str) -> int:
 
 
 def _edits(text: str, entry: Setting, edits: Edits, top: tuple[int, str]) -> Iterator[_Edit]:
-    """Yield the edits for an entry. `top`: the line and the indent of a setting that leaves its section."""
+    """Yield the text replacements for an entry.
+
+    `top`: the offset and indentation at which to insert a setting that moves out of its section.
+    """
     settings = list(entry.settings())
     names = [(one.prefix, edits.names.get(one.name, one.name)) for one in settings]
     leaves = all(new is None or not new.startswith(prefix) for prefix, new in names)
     if entry.parts and (not entry.in_line or any(one.name in edits.values for one in settings)):
-        if leaves:  # the engine refuses a section without settings
+        if leaves:  # the engine rejects an empty section
             yield _line_start(text, entry.start), _line_end(text, entry.key_end), ""
         for part in entry.parts:
             yield from _edits(text, part, edits, top)

@@ -20,10 +20,12 @@ Endpoint = tuple[str, int, int]
 
 
 def allocate(home: Path, count: int, taken: frozenset[str]) -> tuple[Endpoint, ...]:
-    """Return `count` free endpoints. `taken`: addresses, or `address:port`, of all nodes, which may be stopped now.
+    """Return `count` free endpoints. Raises DriverError if too few are free.
 
-    The home's path determines the first address, so two homes on one machine rarely use the same ones. We test each
-    address by binding both ports. Raises DriverError if too few are free.
+    `taken`: the address or `address:port` of every existing node, including stopped ones.
+
+    The first candidate is derived from the state directory's path, so two state directories on one machine rarely
+    collide. Each address is tested by binding both ports.
     """
     found: list[Endpoint] = []
     for address in _candidates(home):
@@ -64,7 +66,7 @@ def _bindable(address: str) -> bool | None:
 
 
 def _on_one_address(count: int, taken: frozenset[str]) -> tuple[Endpoint, ...]:
-    """Return free ports of 127.0.0.1. All probes stay open until the end, so that we return no port twice."""
+    """Allocate free ports on 127.0.0.1. All sockets stay open until the end, so that no port is returned twice."""
     ports: list[int] = []
     with ExitStack() as stack:
         for _ in range(_TRIES_MAX):

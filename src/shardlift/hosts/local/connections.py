@@ -1,4 +1,4 @@
-"""Runs commands on this machine with the interface and the semantics of SSH connections."""
+"""Local command execution with the interface and semantics of SSH connections."""
 
 from __future__ import annotations
 
@@ -15,14 +15,17 @@ from shardlift.hosts.protocol import Completed
 
 
 class LocalConnections:
-    """Each command has its own session. As over SSH, it continues after a timeout, a hangup or Shardlift's exit."""
+    """A local substitute for SSH connections.
+
+    Each command has its own session. As over SSH, it keeps running after a timeout, a hangup or Shardlift's exit.
+    """
 
     async def user(self, host: str) -> str:
         del host
         return "root" if os.geteuid() == 0 else str(os.geteuid())
 
     async def execute(self, host: str, command: str, stdin: bytes, answer: tuple[str, str] | None = None) -> Completed:
-        """Run the command to its end. `answer`: a prompt on stderr, and the line to send before `stdin`."""
+        """Run a command to completion. `answer`: a prompt to expect on stderr, and the reply to send before `stdin`."""
         pipe = asyncio.subprocess.PIPE
         try:
             # `exit` keeps the shell from replacing itself, so that a cancellation kills only the shell.
@@ -63,7 +66,7 @@ class LocalConnections:
         threading.Thread(target=process.wait, daemon=True).start()
 
     async def close(self) -> None:
-        """Do nothing, because commands end with their input."""
+        """Do nothing. Commands exit when their input is closed."""
 
 
 def _find_home() -> str:

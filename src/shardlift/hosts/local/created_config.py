@@ -1,4 +1,4 @@
-"""Gives the new default configuration to a node that Shardlift has created, as a package manager would."""
+"""Package-manager-style updates of the default configuration on nodes that Shardlift created."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from shardlift.hosts.configuration.jvm_options import with_defaults
 from shardlift.hosts.protocol import Backup
 
 MARKER = ".shardlift.json"
-"""Says for which image the folder is, and which task has made it so. It changes last."""
+"""The file that records which image the configuration is for and which task updated it. Written last."""
 
 
 def marked(content: bytes | None) -> Mapping[str, object]:
-    """Return what a marker says. The engine's user can put anything there."""
+    """Parse a marker file, or return an empty mapping if it is invalid. The engine's user controls its content."""
     try:
         return dict(json.loads(content or b""))
     except (ValueError, TypeError, RecursionError):
@@ -32,9 +32,9 @@ async def new_defaults(
     new: Mapping[str, bytes],
     java: int,
 ) -> tuple[dict[str, bytes | None], list[str], set[str]]:
-    """Return the files that change (None: delete it), notes for the operator, and the names of the operator's files.
+    """Return the changed files (None means delete), notes for the operator, and the names of the operator's files.
 
-    A link, such as one to /etc/ssl, counts as the operator's. It stays, with all that is behind it.
+    A symlink, such as one to /etc/ssl, counts as the operator's. Neither it nor anything under it is changed.
     """
     files: dict[str, bytes | None] = {}
     notes, kept = list[str](), {*saved.files} - {MARKER}

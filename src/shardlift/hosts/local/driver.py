@@ -1,4 +1,4 @@
-"""Nodes on this machine: folders in HOME/nodes, and processes that outlive Shardlift."""
+"""The driver for local nodes, which live in SHARDLIFT_HOME/nodes and keep running after Shardlift exits."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ _DELETED_S = 1800
 
 
 class LocalDriver(AgentKeeper, Provisioner):
-    """Lays out the folder of each node, and gives it an engine and a disk. The host agent does the rest."""
+    """A driver that sets up each node's directory, engine link and data. The host agent does the rest."""
 
     by_hand = False
 
@@ -50,7 +50,7 @@ class LocalDriver(AgentKeeper, Provisioner):
         self._users = SystemUsers(settings.node_user, self._home / "users.lock")
         self._turns: defaultdict[Path, threading.Lock] = defaultdict(threading.Lock)
 
-    # ---- the machine -------------------------------------------------------------------------------------------
+    # Host setup
 
     async def allocate(self, count: int, taken: frozenset[str]) -> tuple[addresses.Endpoint, ...]:
         """Return endpoints (address, HTTP port, transport port) for new nodes; see `addresses.allocate`."""
@@ -78,7 +78,7 @@ class LocalDriver(AgentKeeper, Provisioner):
         engine = self._store.unpacked(image.id).path
         return (await FolderAgent(ThisMachine()).ask("brought", str(engine.absolute()))).plugins()
 
-    # ---- the life of a node --------------------------------------------------------------------------------------
+    # Node lifecycle
 
     async def create(self, node: Node, image: Image, *, seeds: tuple[Node, ...], heap_mib: int) -> None:
         def work(paths: NodePaths) -> None:
@@ -99,7 +99,7 @@ class LocalDriver(AgentKeeper, Provisioner):
                 paths.engine.symlink_to(engine.path.absolute())
                 paths.log("create", image=image.id)
 
-        if await self.process(node) is None:  # or `cluster create` is repeated, and the folders keep their user
+        if await self.process(node) is None:  # if `cluster create` is repeated, a running node keeps its user
             await self._on(node, work)
 
     async def start(self, node: Node, *, bootstrap: tuple[str, ...] = ()) -> ProcessSeen:
@@ -114,10 +114,10 @@ class LocalDriver(AgentKeeper, Provisioner):
             program = image.path.absolute() / "bin" / str(image.engine)
             for path, what in ((program, "the engine"), (paths.config, "its configuration"), (paths.data, "its data")):
                 user.require(path, what)
-            _share_snapshots(paths, user)  # an engine does not start if its settings name a missing folder
+            _share_snapshots(paths, user)  # the engine fails to start if a configured directory is missing
             variables = render.environment(paths, image, self._java(image, user), self._settings.jvm_options)
             arguments = render.bootstrap_arguments(image.engine, image.version, bootstrap)
-            # `env` would take a path with = for a variable.
+            # `env` would treat a path that contains = as a variable assignment.
             run = ("/bin/sh", "-c", 'exec "$0" "$@"', str(program), *arguments)
             return [image.id, *map("=".join, variables.items()), *run]
 
@@ -150,7 +150,7 @@ class LocalDriver(AgentKeeper, Provisioner):
             cluster = paths.root.parent
             if paths.root.exists():
                 guarded.remove(paths.root)
-            with self._turns[cluster]:  # other threads delete the cluster's other nodes now
+            with self._turns[cluster]:  # other threads are deleting the cluster's other nodes
                 if cluster.exists() and {*cluster.iterdir()} <= {paths.snapshots}:
                     guarded.remove(cluster)
             if os.geteuid() == 0 and not cluster.exists():
@@ -159,7 +159,7 @@ class LocalDriver(AgentKeeper, Provisioner):
         await self.stop(node, timeout_s=_STOP_TIMEOUT_S)
         await self._on(node, work)
 
-    # ---- the steps of an upgrade -----------------------------------------------------------------------------------
+    # Upgrade steps
 
     async def backup(self, node: Node, *, key: str) -> Backup:
         saved = await super().backup(node, key=path_part(key, "key"))
@@ -191,7 +191,10 @@ class LocalDriver(AgentKeeper, Provisioner):
         return await self._change("take", key, target, self.unit(source))
 
     async def restore(self, node: Node, image: Image, *, key: str, zone: str | None = None) -> Restored:
-        """Replace one file after the other. A file that fits does not change again, so a crash does no harm."""
+        """Update the configuration files one at a time.
+
+        Up-to-date files are skipped, so a retry after a crash is safe.
+        """
         if running := await self.process(node):
             raise DriverError(f"{node.name} is still running as process {running.pid}", remedy="stop it and try again")
         paths, agent, unit = NodePaths.of(self._nodes, node), self.agent(node), self.unit(node)
@@ -213,7 +216,7 @@ class LocalDriver(AgentKeeper, Provisioner):
     async def _changes(
         self, node: Node, source_id: str, image: Image, key: str, zone: str | None
     ) -> tuple[dict[str, bytes | None], list[str], list[str]]:
-        """Return what `new_defaults` returns, and the settings too. The image may be one of another engine."""
+        """Return the result of `new_defaults` plus the translated settings. The image may be for a different engine."""
 
         def defaults(paths: NodePaths) -> tuple[dict[str, bytes], dict[str, bytes], int]:
             java = self._java(image, self._users.own(paths))
@@ -253,7 +256,10 @@ class LocalDriver(AgentKeeper, Provisioner):
         await self.prepare(image)
 
     async def take_back(self, node: Node, image: Image, *, key: str, upgrade: str) -> Restored:
-        """The data goes last: the new version must never start on the emptied directory."""
+        """Restore the old image and configuration, then empty the data directory.
+
+        The order matters: the new version must never start with the empty directory.
+        """
         await self.switch(node, image, key=key, fresh_data=False)
         await self._change("restore", upgrade, node)
         changes = await self.remove_bootstrap(node, image, key=key)
@@ -269,7 +275,7 @@ class LocalDriver(AgentKeeper, Provisioner):
         await self._on(node, _transfer_old_data)
         await self._change("discard", key, node)
 
-    # ---- helpers -----------------------------------------------------------------------------------------------------
+    # Helpers
 
     def agent(self, node: Node) -> FolderAgent:
         return FolderAgent(ThisMachine(node.name))
@@ -295,13 +301,13 @@ class LocalDriver(AgentKeeper, Provisioner):
         return jvm.reachable(chosen, user, self._home / "jvms")
 
     async def _change(self, verb: str, key: str, node: Node, *words: str) -> bool:
-        """Run a verb of the agent, and return whether it had something to do."""
+        """Run an agent subcommand, and return whether it changed anything."""
         answer = await self.agent(node).ask(verb, path_part(key, "key"), self.unit(node), *words, timeout_s=_DELETED_S)
         return bool(answer.text("changed"))
 
 
 def _take_up(paths: NodePaths, key: str) -> None:
-    """Require a backup. Earlier releases exchanged the whole configuration folder: finish what a crash left of that."""
+    """Require a backup, and complete any configuration directory swap that an earlier release left unfinished."""
     if not (paths.backups / key).is_dir():
         raise DriverError(
             f"{paths.root.name} has no configuration backup {key}", remedy="abort the task and start a new upgrade"
@@ -313,16 +319,16 @@ def _take_up(paths: NodePaths, key: str) -> None:
 
 
 def _transfer_old_data(paths: NodePaths) -> None:
-    """Give set-aside data directories to the node's current user, who moves foreign files back out of them.
+    """Make the node's current user the owner of its old data directories, so it can move non-engine files back.
 
-    The user changes when a node of an earlier release restarts.
+    The user changes when a node created by an earlier release restarts.
     """
     if os.geteuid() == 0 and (user := owner(paths.data)) is not None:
         user.own(*paths.root.glob("data.*"))
 
 
 def _share_snapshots(paths: NodePaths, user: NodeUser) -> None:
-    """Create the cluster's folder for snapshots, and give it to the engines' user."""
+    """Create the cluster's snapshot directory, owned by the engine's user."""
     paths.snapshots.mkdir(mode=0o750, exist_ok=True)
     if paths.snapshots.lstat().st_uid != user.uid:
         user.own(paths.snapshots)

@@ -1,11 +1,11 @@
-"""Changes the owner of, and deletes, folders that an engine's user can write to. Root follows no link in them.
+"""Recursive chown and delete, as root, for directories that an engine's user can write to.
 
-That user can put a link, a FIFO or, by a hard link, another user's file under any name there, at any moment. So we
-never open a path into such a folder. We open each name from the descriptor of its folder, and neither follow a link nor
-wait. Then we judge what is open by its kind, owner and mode.
+That user can replace any entry at any time with a symlink, a FIFO or a hard link to another user's file. Entries are
+therefore never opened by path. Each is opened relative to its directory's descriptor, without following symlinks or
+blocking, and its type, owner and mode are checked on the open descriptor.
 
-The path of the folder itself must lead through folders that only root can write to. A link there is followed: only root
-can have made it, for example to a larger disk.
+The directory's own ancestors must be writable only by root. Symlinks among them are followed, because only root can
+have created them, for example to use a larger disk.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ _COPY = ".shardlift-copy"
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """An open file or folder. `parent` is the open folder that has its name. Both close when the loop continues."""
+    """An open file or directory and its parent's descriptor. Both are valid only until the iteration continues."""
 
     name: str
     parent: int
@@ -51,10 +51,10 @@ def _opened(name: Path | str, flags: int, parent: int | None = None) -> Iterator
 
 
 def walk(parent: int, at: str = "", depth: int = 0) -> Iterator[Entry]:
-    """Yield every file and folder below an open folder, and the content of each folder before the folder itself.
+    """Yield every file and directory under an open directory, bottom-up.
 
-    We skip links and special files, and names that disappear meanwhile. Raises DriverError if folders are nested
-    more deeply than any engine does it.
+    Symlinks, special files and entries that disappear are skipped. Raises DriverError if directories are nested more
+    deeply than any engine nests them.
     """
     if depth > _DEPTH_MAX:
         raise DriverError(
@@ -74,7 +74,7 @@ def walk(parent: int, at: str = "", depth: int = 0) -> Iterator[Entry]:
 
 
 def remove(path: Path, *, ignore_errors: bool = False) -> None:
-    """Delete the folder and its content. `rmtree` also works with descriptors, so it never leaves through a link."""
+    """Delete a directory tree. `rmtree` uses file descriptors, so it never follows a symlink out of the tree."""
     if mount := _find_mount(path):
         raise DriverError(
             f"Shardlift cannot delete {path}: a file system is mounted at {mount}", remedy="unmount it, then try again"
@@ -101,10 +101,10 @@ def _find_mount(path: Path) -> str | None:
 
 
 def give(path: Path, uid: int, gid: int) -> None:
-    """Make a user the owner of a folder and its content. The folder comes last, so after a crash a new call continues.
+    """Change the owner of a directory tree. The top directory changes last, so an interrupted call can be repeated.
 
-    Only files of the folder's former owner or group get a new one. If a file also has a name outside the folder, other
-    users may need it there. So it keeps its owner, and the user gets a copy if the former owner owned the file.
+    Only files with the directory's former owner or group are changed. A file with a hard link outside the tree keeps
+    its owner, because other users may need it there. If it belonged to the former owner, the new user gets a copy.
     """
     with _opened(path, os.O_DIRECTORY) as top:
         former = os.fstat(top)
@@ -127,7 +127,7 @@ def _identity(status: os.stat_result) -> tuple[int, int]:
 
 
 def _copy(entry: Entry, uid: int, gid: int) -> None:
-    """Replace the file by a copy that belongs to the user."""
+    """Replace a file with a copy owned by the given user."""
     with contextlib.suppress(FileNotFoundError):
         os.unlink(_COPY, dir_fd=entry.parent)
     fresh = os.open(_COPY, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600, dir_fd=entry.parent)

@@ -1,4 +1,4 @@
-"""The paths of a local node's files, and how to read and write small state files."""
+"""The directory layout of a local node, and helpers for small state files."""
 
 from __future__ import annotations
 
@@ -12,11 +12,14 @@ from shardlift.model import Node
 
 
 class NodePaths:
-    """A node's folder. Only Shardlift's user can write to it, except for `engine_owned`: the agent works there."""
+    """The paths in a node's directory.
+
+    Only Shardlift's user can write to them, except for `engine_owned`, which are handled through the host agent.
+    """
 
     def __init__(self, root: Path) -> None:
         self.root = root
-        self.engine = root / "engine"  # a link to the folder of an image
+        self.engine = root / "engine"  # a symlink to an image directory
         self.config = root / "config"
         self.data = root / "data"
         self.logs = root / "logs"
@@ -33,7 +36,7 @@ class NodePaths:
         return cls(nodes_path / path_part(node.cluster_id, "cluster_id") / path_part(node.name, "node name"))
 
     def log(self, effect: str, **facts: Any) -> None:
-        """Append one line to host.log, which proves what Shardlift did on the host, and how often."""
+        """Append a line to host.log, the record of every action that Shardlift performed on the host."""
         line = {"time": datetime.now(UTC).isoformat(), "effect": effect, **facts}
         with (self.root / "host.log").open("a", encoding="utf-8") as sink:
             sink.write(json.dumps(line) + "\n")
@@ -49,5 +52,5 @@ def read_json(path: Path) -> dict[str, Any]:
 
 
 def write_json(path: Path, data: dict[str, Any]) -> None:
-    """Replace the file in one step. It survives a power failure."""
+    """Write a JSON file atomically and durably."""
     write_file(path, json.dumps(data, indent=1))

@@ -1,4 +1,4 @@
-"""Writes the first configuration of a local node: the image's defaults, our yml, its environment and arguments."""
+"""The initial configuration of a local node: image defaults, settings file, environment and arguments."""
 
 from __future__ import annotations
 
@@ -29,9 +29,9 @@ def release_of(image: UnpackedImage) -> Release:
 
 
 def rendered(image: UnpackedImage, paths: NodePaths, jvm: Jvm, heap_mib: int) -> Path:
-    """Return the folder with the image's defaults for this node, without a yml.
+    """Render the image's default configuration for this node, without the settings file, and return its directory.
 
-    It stays with the node, so that the next upgrade recognizes what the operator has changed.
+    The directory is kept so that the next upgrade can detect the operator's changes.
     """
     folder = paths.rendered / path_part(image.id, "image")
     if not folder.is_dir():
@@ -47,13 +47,13 @@ def rendered(image: UnpackedImage, paths: NodePaths, jvm: Jvm, heap_mib: int) ->
 
 
 def fresh_copy(folder: Path, paths: NodePaths) -> Path:
-    """Return a copy that one rename can put in its place. Removes what a crash has left of an earlier one."""
+    """Copy a directory to a temporary path from which it can be renamed into place. Removes any stale copy first."""
     guarded.remove(paths.root / "config.tmp", ignore_errors=True)
     return shutil.copytree(folder, paths.root / "config.tmp")
 
 
 def _jvm_options(text: str, paths: NodePaths, jvm: Jvm, heap_mib: int) -> str:
-    """Replace relative paths by the node's own: they lead into the engine's folder, where a node cannot write."""
+    """Set the heap size and make paths absolute. Relative paths would point into the read-only engine directory."""
     lines = []
     for line in text.splitlines():
         if re.match(r"\s*-Xm[sx]", line) or (VECTOR in line and not line.startswith("#") and not jvm.has_vector):
@@ -68,7 +68,7 @@ def _jvm_options(text: str, paths: NodePaths, jvm: Jvm, heap_mib: int) -> str:
 
 
 def render_yml(image: UnpackedImage, node: Node, seeds: Sequence[Node], paths: NodePaths) -> str:
-    """Return the node's settings, with the names of the image's version. `start` sets the initial masters."""
+    """Render the node's settings file for the image's version. The initial master nodes are passed at startup."""
     release = release_of(image)
     managers = [seed for seed in seeds if not seed.roles or _MANAGERS & set(seed.roles)]
     hosts = [f"{seed.address}:{seed.transport_port}" for seed in managers or seeds]
@@ -103,7 +103,7 @@ def _roles(roles: tuple[str, ...], release: Release) -> dict[str, object]:
 
 
 def bootstrap_arguments(engine: EngineKind, version: Version, masters: tuple[str, ...]) -> tuple[str, ...]:
-    """Return the command-line arguments that name the initial masters. 6.8 has a quorum setting instead."""
+    """Return the command-line arguments that set the initial master nodes. 6.8 uses a quorum setting instead."""
     release = Release(engine, version)
     if not masters or not release.reaches("7.0.0", "1.0.0"):
         return ()
@@ -112,14 +112,14 @@ def bootstrap_arguments(engine: EngineKind, version: Version, masters: tuple[str
 
 
 def environment(paths: NodePaths, image: UnpackedImage, java: Jvm, options: str) -> dict[str, str]:
-    """Return the whole environment of the engine. It gets nothing from our own. `options`: more for its JVM."""
+    """Return the engine's complete environment; nothing is inherited. `options` are additional JVM options."""
     home = str(java.home)
     env = {
         "PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
         "LANG": "C.UTF-8",
         "HOME": str(paths.tmp),
         "TMPDIR": str(paths.tmp),
-        "SHARDLIFT_NODE": str(paths.root),  # by which the agent knows its children
+        "SHARDLIFT_NODE": str(paths.root),  # lets the agent identify the node's child processes
     }
     if image.engine is EngineKind.OPENSEARCH:
         env |= {"OPENSEARCH_PATH_CONF": str(paths.config), "OPENSEARCH_TMPDIR": str(paths.tmp)}

@@ -1,4 +1,4 @@
-"""This machine as a host, and the host agent for the nodes that are folders on it."""
+"""The local machine as a host, and the agent client for local nodes."""
 
 from __future__ import annotations
 
@@ -20,10 +20,10 @@ PARTS = ("files", "data_entries", "restore_configuration", "kept", "folder")
 
 
 async def in_thread(work: Callable[[], T], subject: str = "this machine") -> T:
-    """Run the work in a thread. Raises DriverError if the operating system refuses something.
+    """Run a function in a thread, converting OSError to DriverError.
 
-    Nobody can interrupt a thread. So a cancelled call waits for its work, because its caller releases the cluster lease
-    next.
+    A thread cannot be interrupted, so a canceled call waits for it to finish before the caller releases the cluster
+    lease.
     """
     working = asyncio.create_task(asyncio.to_thread(work))
     try:
@@ -41,7 +41,7 @@ async def in_thread(work: Callable[[], T], subject: str = "this machine") -> T:
 
 @dataclass
 class ThisMachine:
-    """It implements `Host`. A command finishes its work even if someone ends Shardlift meanwhile."""
+    """The `Host` for the local machine. Commands run to completion even if Shardlift is terminated."""
 
     name: str = "this machine"
 
@@ -63,9 +63,9 @@ class ThisMachine:
 
 
 class FolderAgent(NodeAgent):
-    """Calls the verbs of `shell/folder.sh`. The unit of a node is the path of its folder."""
+    """An agent client that runs `shell/folder.sh`. A node's unit name is the path of its directory."""
 
     async def _run(self, words: Sequence[str], stdin: bytes, timeout_s: float) -> Completed:
-        # The engine's user can read the environment of what runs in its name, and ours may have secrets.
+        # Clear the environment: it may contain secrets, and the engine's user can read that of its own processes.
         agent = ("/usr/bin/env", "-i", "/bin/sh", "-c", joined(*PARTS).decode(), "shardlift-host")
         return await self.host.run([*agent, *words], stdin=stdin, timeout_s=timeout_s)

@@ -1,6 +1,6 @@
-"""The users that engines run as. If Shardlift runs as root, each cluster has a system user of its own.
+"""The system users that engines run as.
 
-So no engine can read the data of another cluster.
+If Shardlift runs as root, each cluster gets its own user, so that no engine can read another cluster's data.
 """
 
 from __future__ import annotations
@@ -28,7 +28,10 @@ from shardlift.text.remedy import advise
 
 @dataclass(frozen=True, slots=True)
 class NodeUser:
-    """The user of engine processes. `drops`: we are root, and the agent becomes this user. Else it is our own."""
+    """The user that engine processes run as.
+
+    `drops`: Shardlift runs as root, and the agent drops privileges to this user. Otherwise it is Shardlift's own user.
+    """
 
     name: str
     uid: int
@@ -37,16 +40,16 @@ class NodeUser:
     drops: bool
 
     def own(self, *folders: Path) -> None:
-        """Make the user the owner of the folders and their content. Does nothing if it is our own user.
+        """Recursively make this user the owner of the directories. Does nothing for Shardlift's own user.
 
-        A folder that the user already owns stays as it is. Links in it cannot lead us to other files.
+        A directory that the user already owns is skipped. Links inside the directories are never followed.
         """
         if self.drops:
             for folder in folders:
                 guarded.give(folder, self.uid, self.gid)
 
     def blocked_at(self, path: Path) -> Path | None:
-        """Return the first folder on the resolved path that the user cannot enter, or an unreadable file. Else None."""
+        """Return the first component of the resolved path that the user cannot enter or read, or None."""
         resolved = path.resolve()
         for part in (*reversed(resolved.parents), resolved):
             entered = part.stat()
@@ -56,7 +59,7 @@ class NodeUser:
         return None
 
     def require(self, path: Path, what: str) -> None:
-        """Raise DriverError if the user cannot reach `path`. It names the first folder that the user cannot enter."""
+        """Raise DriverError if the user cannot access `path`, reporting the first inaccessible component."""
         blocked = self.blocked_at(path)
         if blocked is not None:
             verb, right = ("enter", "o+x") if blocked.is_dir() else ("read", "o+rX")
@@ -79,11 +82,14 @@ class NodeUser:
 
 
 OTHERS = NodeUser("others", -1, -1, (), drops=False)
-"""A user without any special rights, such as the new user of a cluster."""
+"""A user with no special permissions, such as a cluster's newly created user."""
 
 
 def node_user(name: str) -> NodeUser:
-    """Return the named user if we are root, else our own. Raises UsageError if engines cannot run as the named user."""
+    """Return the named user when running as root, otherwise the current user.
+
+    Raises UsageError if the named user is root or does not exist.
+    """
     if uid := os.geteuid():
         return NodeUser(_name(uid) or str(uid), uid, os.getegid(), (*os.getgroups(), os.getegid()), drops=False)
     found = find_user(name)
@@ -98,7 +104,7 @@ def node_user(name: str) -> NodeUser:
 
 
 def find_user(name: str) -> NodeUser | None:
-    """Return the user of this name, for root to become, or None if there is none."""
+    """Look up a system user to drop privileges to, or return None if it does not exist."""
     try:
         entry = pwd.getpwnam(name)
     except KeyError:
@@ -108,7 +114,7 @@ def find_user(name: str) -> NodeUser | None:
 
 
 def owner(folder: Path) -> NodeUser | None:
-    """Return the user that the engine with this folder has run as. Never root."""
+    """Return the engine user that owns a directory, or None if it is missing or owned by root."""
     uid = folder.stat().st_uid if folder.exists() else 0
     return node_user(_name(uid) or str(uid)) if uid else None
 
@@ -116,37 +122,37 @@ def owner(folder: Path) -> NodeUser | None:
 def _name(uid: int) -> str | None:
     try:
         return pwd.getpwuid(uid).pw_name
-    except KeyError:  # a user of a container without an entry, or a deleted user
+    except KeyError:  # a container user without a passwd entry, or a deleted user
         return None
 
 
 _TIMEOUT_S = 60
 _PROGRAMS = "/usr/sbin:/sbin:/usr/bin:/bin"  # a service or a cron job may have a shorter PATH
 _SYSTEM_IDS = range(999, 100, -1)  # the usual range of system users, in the order in which useradd takes them
-_ID_LENGTH = 13  # 48 random bits of a cluster's id; a user's name has 32 characters at most
+_ID_LENGTH = 13  # 48 random bits of the cluster ID; user names are limited to 32 characters
 
 
 class SystemUsers:
-    """The users that the engines of one home run as.
+    """Manages the engine users of one state directory.
 
-    `setting`: SHARDLIFT_NODE_USER, which replaces the clusters' own users by one. `lock`: a process locks this file
-    before it creates or deletes users of this home, because two useradd at once give one name two user ids.
+    `setting`: SHARDLIFT_NODE_USER, a single user that replaces the per-cluster users. `lock`: the file to lock while
+    creating or deleting users, because concurrent useradd calls can give one name two UIDs.
     """
 
     def __init__(self, setting: str, lock: Path, *, programs: str = _PROGRAMS) -> None:
-        """`programs`: folders that may have useradd and userdel, separated by colons."""
+        """Initialize the manager. `programs` is the colon-separated search path for useradd and userdel."""
         self._setting = setting
         self._lock = lock
         self._programs = programs
 
     def shared(self) -> NodeUser | None:
-        """Return the user of all engines: that of the setting, or our own if we are not root. Otherwise None."""
+        """Return the user that all engines share, if any: the configured user, or the current user when not root."""
         return node_user(self._setting) if self._setting or os.geteuid() != 0 else None
 
     def of_node(self, paths: NodePaths) -> NodeUser:
-        """Return the user that the node runs as from its next start on.
+        """Return the user that the node will run as at its next start.
 
-        If this machine cannot create users, a node of an earlier version of Shardlift keeps its old one.
+        If this machine cannot create users, a node created by an earlier Shardlift version keeps its old user.
         """
         shared = self.shared()
         if shared is not None:
@@ -160,7 +166,7 @@ class SystemUsers:
             return former
 
     def own(self, paths: NodePaths) -> NodeUser:
-        """Make the node's user the owner of a stopped node's folders, and lock out the users of other clusters."""
+        """Make the node's user the owner of a stopped node's directories, and deny access to other clusters' users."""
         user = self.of_node(paths)
         if user.drops:
             os.chown(paths.root, 0, user.gid)
@@ -192,7 +198,8 @@ class SystemUsers:
         found = find_user(name)
         if found is None:
             return
-        # userdel refuses because of zombies, too, which can stay in a container for ever. So we check and use --force.
+        # userdel also refuses if there are zombies, which can persist forever in a container. Check for live processes
+        # here instead, and use --force.
         running = [process for process in psutil.process_iter() if _runs_as(process, found.uid) and _is_here(process)]
         if running:
             pid = running[0].pid
@@ -222,7 +229,7 @@ class SystemUsers:
         return self._run("useradd", "--system", *number, *group, *place, "--comment", comment, name)
 
     def _run(self, program: str, *arguments: str) -> str:
-        """Run a program that manages users. Returns its error output, or why it did not run."""
+        """Run a user management program, and return its error output or the reason that it could not run."""
         path = shutil.which(program, path=self._programs)
         if path is None:
             return f"{program} is not installed on this machine"
@@ -238,9 +245,10 @@ def account_name(cluster_id: str) -> str:
 
 
 def _unused_uid() -> int | None:
-    """Return an id that neither a user nor a process has, None if there is none.
+    """Return a system UID that no user, group or process has, or None.
 
-    Images of containers choose such ids, too: postgres and redis run as 999. They could then read the cluster's data.
+    Container images use this range too (postgres and redis run as 999), and a process with the same UID could read the
+    cluster's data.
     """
     taken = {entry.pw_uid for entry in pwd.getpwall()} | {entry.gr_gid for entry in grp.getgrall()}
     for process in psutil.process_iter():
@@ -250,7 +258,7 @@ def _unused_uid() -> int | None:
 
 
 def _is_here(process: psutil.Process) -> bool:
-    """Return whether the process runs in our own process namespace, as all engines do. A container has another one."""
+    """Return whether the process is in our PID namespace, as all engines are and containers are not."""
     try:
         return Path(f"/proc/{process.pid}/ns/pid").readlink() == Path("/proc/self/ns/pid").readlink()
     except OSError:

@@ -1,1 +1,1 @@
-"""Moves a node to another host: checks that it fits there, and copies its files."""
+"""Moving a node to another host: compatibility checks and file transfer."""

@@ -1,4 +1,4 @@
-"""The move of one node to another host: its new configuration, what the host lacks, and the transfer of its files."""
+"""A single node's move to another host: its new configuration, the host checks and the file transfer."""
 
 from __future__ import annotations
 
@@ -36,11 +36,11 @@ from shardlift.text.printed import named
 from shardlift.text.readable import some
 
 Files = dict[str, bytes]
-"""The files of a node that name hosts: its settings, and HOSTS_FILE if it has one."""
+"""A node's files that contain host names: its settings file and, if present, `HOSTS_FILE`."""
 
 
 def at(node: Node, address: str) -> Node:
-    """Return the node as if it had this address."""
+    """Return a copy of the node with a different address."""
     return replace(node, address=address)
 
 
@@ -50,15 +50,15 @@ async def files_of(hosts: Units, node: Node) -> Files:
 
 
 def called_hosts(access: Access | None) -> frozenset[str]:
-    """Return the names and addresses at which Shardlift calls the cluster."""
+    """Return the host names and addresses that Shardlift uses to connect to the cluster."""
     return frozenset(urlsplit(url).hostname or "" for url in (access.urls if access else ()))
 
 
 async def new_names(hosts: Units, old: str, new: str, witness: Node, called: Collection[str]) -> dict[str, str]:
-    """Return the address and the names of the host at `new`, by those of the host at `old`.
+    """Map the old host's address and names to those of the new host.
 
-    A name gives way to one of the same form that the host of `witness` can resolve, or else to the address. The old
-    host need not be alive, unless it is that of the witness.
+    Each name maps to a name of the same form (short or qualified) that the host of `witness` can resolve, or else to
+    the address. The old host can be down, unless `witness` runs on it.
     """
     used = {name for file, own in (await files_of(hosts, witness)).items() for name in host_names(own, file)}
     used |= {name for name in called if re.match(r"[A-Za-z][^:]*$", name)}
@@ -76,10 +76,10 @@ async def new_names(hosts: Units, old: str, new: str, witness: Node, called: Col
 
 @dataclass(frozen=True, slots=True)
 class Move:
-    """The move of one node.
+    """The move of one node to a new host.
 
-    `model`: where the files come from, which is the node itself unless its host is dead. `files`: as the model has
-    them. `names`: the new address and names of the node's host, by the old ones.
+    `model`: the node whose files are copied, which is the moving node itself unless its host is down. `files`: that
+    node's current files. `names`: maps the old host's address and names to the new ones.
     """
 
     hosts: Units
@@ -95,7 +95,7 @@ class Move:
     async def read(
         cls, hosts: Units, node: Node, host: NewHost, zone: str | None, *, model: Node, access: Access | None
     ) -> Move:
-        """`zone`: the node's new one, or None if it stays."""
+        """Read the files and host names needed for a move. `zone` is the new zone, or None to keep the current one."""
         files, names = await files_of(hosts, model), host.renamed
         listens = names
         if host.model or not host.names:
@@ -116,7 +116,7 @@ class Move:
 
     @property
     def new_files(self) -> Files:
-        """The files as the node gets them on its new host."""
+        """The node's files, rewritten for its new host."""
         return {name: moved_file(own, name, self.names, self.arrival) for name, own in self.files.items()}
 
     async def footprint(self) -> Footprint:
@@ -131,13 +131,14 @@ class Move:
     async def findings(
         self, old: Footprint, nodes: Mapping[str, SettingsFile], served: Mapping[int, str] | None = None
     ) -> tuple[Finding, ...]:
-        """Return what the node would meet on its new host. `nodes`: the settings of all nodes, by name.
+        """Return findings about the node's new host.
 
-        `served`: once the host has the node's files, the certificates of a copy of the node there, by port.
+        `nodes`: the settings of all nodes, by name. `served`: the certificates that a copy of the node served there, by
+        port; available once the host has the node's files.
         """
         name, host = self.node.name, self.host.name
         new = await self.hosts.agent(at(self.node, self.host.address)).survey(self.model.address, "/", questions(old))
-        if served is not None:  # the agent knows by now whose data these are
+        if served is not None:  # by now the agent has verified whose data this is
             new = replace(new, paths={path: replace(one, filled=False) for path, one in new.paths.items()})
         layers = []
         for layer, file in certificate_files(self.settings).items():
@@ -155,7 +156,7 @@ class Move:
         return Callers(self.arrival.listens, called_hosts(access) if checks else (), pinned, self.settings, nodes)
 
     def _unchangeable(self, old: Footprint) -> list[Finding]:
-        """Return what belongs to the old host, but is in no place that Shardlift changes."""
+        """Return findings for the old zone or address in places that Shardlift does not rewrite."""
         found, name, host, settings = [], named(self.model.name), self.host.name, self.settings
         setting = ATTRIBUTE + self.arrival.attribute
         if self.arrival.zone and self.model.zone and setting not in settings.settings:
@@ -174,7 +175,7 @@ class Move:
         return found
 
     async def settle(self, key: str) -> None:
-        """Give the new host the node's release and files. It gets only the pieces that it does not have yet."""
+        """Install the node's release and files on the new host, skipping archives that are already staged."""
         hosts, model, there = self.hosts, self.model, at(self.node, self.host.address)
         release = hosts.release(self.node)
         package, version = str(release.engine), str(release.version)

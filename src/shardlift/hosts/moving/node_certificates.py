@@ -1,4 +1,4 @@
-"""Whether Shardlift, clients and the other nodes accept the certificates of a node on its new host. Pure."""
+"""Checks that Shardlift, clients and other nodes will accept a node's certificates on its new host. Performs no I/O."""
 
 from __future__ import annotations
 
@@ -25,12 +25,12 @@ _OF_LAYER = rf"({_PLUGIN}\.ssl\.LAYER(\.server)?|xpack\.security\.LAYER\.ssl)\."
 _CERTIFICATE = r"(pemcert_filepath|keystore_filepath|certificate|keystore\.path)"
 _OWN_FILE = re.compile(rf".*\.ssl\.(.*\.)?({_CERTIFICATE}|pemkey_filepath|key)")
 _STORES = (".p12", ".pfx", ".jks")
-_NODE_OID = "1.2.3.4.5.5"  # with it among its names, OpenSearch takes a certificate for that of a node
+_NODE_OID = "1.2.3.4.5.5"  # OpenSearch treats a certificate with this OID in its SANs as a node certificate
 
 
 @dataclass(frozen=True, slots=True)
 class Served:
-    """The certificate of one layer of a node. `path`: its file. `old`, `new`: on both hosts, None if unknown."""
+    """A node's HTTP or transport certificate: its file, and its content on the old and new host (None if unknown)."""
 
     layer: str
     path: str
@@ -40,10 +40,13 @@ class Served:
 
 @dataclass(frozen=True, slots=True)
 class Callers:
-    """Who connects to the node. `names`: the new address and names of its host, by the old ones.
+    """The peers that connect to a node, and how they verify its certificate.
 
-    `checked`: those of the old ones that Shardlift itself connects to, if it checks names. `pinned`: the certificate
-    that Shardlift trusts alone. `settings`: those of the node that moves. `nodes`: those of all nodes, by name.
+    `names`: maps the old host's address and names to the new ones.
+    `checked`: the old names that Shardlift itself connects to, if it verifies host names.
+    `pinned`: the only certificate that Shardlift trusts, if one is pinned.
+    `settings`: the settings of the moving node.
+    `nodes`: the settings of all nodes, by name.
     """
 
     names: Mapping[str, str]
@@ -54,16 +57,16 @@ class Callers:
 
 
 def certificate_of(text: str) -> x509.Certificate | None:
-    """Return the certificate that the host agent has printed, None if there is none."""
+    """Decode a base64 DER certificate from the host agent, or return None if it is missing or invalid."""
     with suppress(ValueError):
         found = x509.load_der_x509_certificate(b64decode(text))
-        _names(found)  # damage in a later part shows only when it is read
+        _names(found)  # parsing is lazy, so corrupt fields fail only when read
         return found
     return None
 
 
 def certificate_files(settings: SettingsFile) -> dict[str, str]:
-    """Return the file with the node's certificate for each layer that has TLS."""
+    """Return the node's certificate file for each layer (HTTP, transport) that has TLS enabled."""
     files = {}
     for layer in (HTTP, TRANSPORT):
         prefix = _OF_LAYER.replace("LAYER", layer)
@@ -75,15 +78,15 @@ def certificate_files(settings: SettingsFile) -> dict[str, str]:
 
 
 def own_files(settings: SettingsFile) -> tuple[str, ...]:
-    """Return the files with the node's certificates and keys. A new host may have others in their place."""
+    """Return the node's certificate and key files. A new host may provide its own files at these paths."""
     return tuple(word for name, one in settings.settings.items() if _OWN_FILE.fullmatch(name) for word in one.words)
 
 
 def refusals(node: str, host: str, served: Collection[Served], callers: Callers, now: datetime) -> Iterator[Finding]:
-    """Yield who would refuse the node, and what nobody can know yet. One file gets each finding once."""
+    """Yield findings for certificates that peers would reject or that cannot be verified yet, without duplicates."""
     said = set[tuple[str, str]]()
     found = [finding for one in served for finding in _of_layer(named(node), host, one, callers, now)]
-    for finding in sorted(found, key=lambda one: one.severity):  # what blocks comes first
+    for finding in sorted(found, key=lambda one: one.severity):  # blocking findings first
         if (finding.reason, finding.remedy) not in said:
             said.add((finding.reason, finding.remedy))
             yield finding
@@ -126,7 +129,10 @@ def _of_layer(node: str, host: str, served: Served, callers: Callers, now: datet
 
 
 def _wrong_names(node: str, host: str, served: Served, callers: Callers, put: str) -> Iterator[Finding]:
-    """Shardlift knows which name it checks itself. Other nodes check one of those that the old certificate has."""
+    """Yield a finding if the certificate is not valid for the new host's names.
+
+    The name that Shardlift verifies is known. Other nodes could verify any of the names in the old certificate.
+    """
     assert served.new is not None, "an unknown certificate has its own finding"
     names, has = callers.names, _names(served.new)
     before = [name for name in names if served.old is None or covers(_names(served.old), name)]
@@ -154,14 +160,14 @@ def _wrong_names(node: str, host: str, served: Served, callers: Callers, put: st
 
 
 def _unlisted(host: str, served: Served, callers: Callers, put: str) -> Iterator[Finding]:
-    """OpenSearch's nodes accept only the subjects of a list, which they read at their start."""
+    """Yield a finding if the certificate's subject is not in the `nodes_dn` list that OpenSearch reads at startup."""
     old, new = served.old, served.new
     assert new is not None, "an unknown certificate has its own finding"
     refusing = [
         name
         for name, settings in callers.nodes.items()
         if _words(settings, rf"{_PLUGIN}\.nodes_dn") and not _is_node(new, settings)
-        # Then they know their nodes in another way.
+        # If the old certificate is not listed either, nodes are recognized in some other way.
         if old is None or _is_node(old, settings)
     ]
     if refusing:
@@ -186,14 +192,14 @@ def _is_node(certificate: x509.Certificate, settings: SettingsFile) -> bool:
 
 
 def _matches(pattern: str, text: str) -> bool:
-    """A pattern has `*` and `?`, or it is a regular expression between slashes. Case does not matter."""
+    """Match case-insensitively against a wildcard pattern (`*`, `?`) or a regular expression between slashes."""
     if len(pattern) > 1 and pattern[0] == pattern[-1] == "/":
         expression = pattern[1:-1]
     else:
         expression = re.sub(r"(\\\*)+", ".*", re.escape(pattern)).replace(r"\?", ".")
     try:
         return re.fullmatch(expression, text, re.IGNORECASE) is not None
-    except re.error:  # Java reads more than Python; what nobody knows refuses nothing
+    except re.error:  # Java supports syntax that Python does not, so assume a match
         return True
 
 
@@ -204,13 +210,13 @@ def _checks_names(settings: SettingsFile) -> bool:
 
 
 def covers(certified: Collection[str], name: str) -> bool:
-    """Whether a certificate with these names and addresses is valid for this one."""
+    """Return whether a certificate issued for the `certified` names and addresses is valid for `name`."""
     name = name.lower()
     return name in certified or (not name[-1:].isdigit() and f"*.{name.partition('.')[2]}" in certified)
 
 
 def _names(certificate: x509.Certificate) -> frozenset[str]:
-    """Return its names and addresses. The common name counts only without DNS names."""
+    """Return a certificate's host names and IP addresses. The common name is used only if it has no DNS names."""
     listed = _alternatives(certificate)
     common = [str(one.value) for one in certificate.subject.get_attributes_for_oid(NameOID.COMMON_NAME)]
     names = (*(listed.get_values_for_type(x509.DNSName) or common), *listed.get_values_for_type(x509.IPAddress))

@@ -1,6 +1,6 @@
-"""Cleans the tar archives in which the files of a node go to another host.
+"""Sanitization of the tar archives that carry a node's files to another host.
 
-The engine's user makes some of them, and root unpacks them with their owners. So Shardlift rewrites each archive.
+The engine's user creates some of them, and root extracts them with ownership preserved, so Shardlift rewrites each one.
 """
 
 from __future__ import annotations
@@ -16,10 +16,10 @@ from shardlift.text.printed import named
 
 
 def clean(source: Path, target: Path, replaced: Mapping[str, bytes]) -> None:
-    """Write the archive again, with only what root can unpack without harm. Raises DriverError.
+    """Rewrite a tar archive so that root can extract it safely. Raises DriverError if it is corrupt or unsafe.
 
-    Files, folders and links stay, with the names of their owners and their modes. No program gains rights by a bit,
-    and nothing lies outside the archive's folder or behind a link. `replaced`: other contents of files, by name.
+    Files, directories and symlinks keep their owner names and modes, but files lose their setuid and setgid bits. No
+    entry may be outside the archive's root or under a symlink. `replaced`: replacement contents, by file name.
     """
     kinds: dict[PurePosixPath, bytes] = {}
     try:
@@ -48,11 +48,11 @@ def _require_inside(path: PurePosixPath, kinds: Mapping[PurePosixPath, bytes]) -
 
 
 def _entry(member: tarfile.TarInfo, content: bytes | None) -> tarfile.TarInfo:
-    """Return the entry without ids: on a host that lacks an owner's name, they would mean somebody else."""
+    """Copy a tar header without its numeric UID and GID, which could belong to someone else on the new host."""
     made = tarfile.TarInfo(member.name)
     made.mtime, made.uname, made.gname = member.mtime, member.uname, member.gname
     made.mode = member.mode & (0o777 | (stat.S_ISGID | stat.S_ISVTX if member.isdir() else 0))
-    if content is not None:  # also in the place of a link, whose target has the settings of the old host
+    if content is not None:  # also replaces a symlink, whose target has the old host's settings
         made.size, made.mode = len(content), 0o644 if member.issym() else made.mode
     elif member.isreg():
         made.size = member.size

@@ -1,4 +1,4 @@
-"""Whether the folders, mounts and users of a spare host fit the node that is to move there. Pure."""
+"""Checks that a spare host has the directories, mounts and users that a node requires. Performs no I/O."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from shardlift.text.readable import some
 from shardlift.text.remedy import advise, get_commands
 
 RULE = "spare_host_fits"
-_PACKAGED_MAP_COUNT = 262_144  # each package of the vendors sets at least this
+_PACKAGED_MAP_COUNT = 262_144  # every vendor package sets at least this value
 _SHARED = ("nfs", "cifs", "smb", "ceph", "fuse.", "glusterfs", "lustre", "gpfs", "gfs2", "ocfs2", "virtiofs", "9p")
 
 
@@ -27,7 +27,7 @@ warns = partial(_build_finding, Severity.WARN)
 
 
 def questions(old: Footprint) -> Iterator[Row]:
-    """Yield what `misfits` and the check of certificates need to know of the spare host."""
+    """Yield the spare host queries whose results `misfits` and the certificate checks need."""
     yield ("account", *old.account)
     yield from (("path", path) for path in dict.fromkeys((old.config, *(one.path for one in old.places), *old.needs)))
     yield from (("certificate", path) for path in dict.fromkeys(path for path, _ in old.certificates.values()))
@@ -35,7 +35,7 @@ def questions(old: Footprint) -> Iterator[Row]:
 
 
 def misfits(node: str, host: str, old: Footprint, new: SpareSeen) -> Iterator[Finding]:
-    """Yield what the node would miss on the host, besides certificates."""
+    """Yield findings for the node's requirements that the host does not meet, except for certificates."""
     node, (user, _, group, _) = named(node), old.account
     for place in (Place("config", old.config, "/", "", writable=False), *old.places):
         if (found := new.paths.get(place.path)) is not None:
@@ -101,5 +101,5 @@ def _folder(node: str, host: str, user: str, place: Place, found: PathSeen) -> I
 
 
 def _is_readonly(place: Place, found: PathSeen) -> bool:
-    """Shardlift gives the node's own folders to its user, but no snapshot folder."""
+    """Return whether the directory will remain read-only. Shardlift never changes a snapshot directory's owner."""
     return found.state == "readonly" or (found.state == "adoptable" and place.kind == "repo")

@@ -1,4 +1,4 @@
-"""The certificates without which a node cannot join its cluster."""
+"""Lookup of the transport certificates that a node needs to join its cluster."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ _X_PACK = "xpack.security.transport.ssl."
 
 
 def transport_certificates(content: bytes, folder: str) -> tuple[str, ...]:
-    """Return the PEM files that other nodes certainly verify. `content`: the settings in this configuration folder."""
+    """Return the PEM files that other nodes are certain to verify, given a settings file and its directory."""
     try:
         settings = {name: one.value.strip("\"'") for name, one in SettingsFile(content, "settings").settings.items()}
-    except DriverError:  # then nothing is certain
+    except DriverError:  # the settings cannot be parsed
         return ()
     files = []
     if "true" not in {settings.get("plugins.security.disabled"), settings.get("opendistro_security.disabled")}:

@@ -1,1 +1,1 @@
-"""Hosts over SSH, whose nodes systemd runs."""
+"""The driver for nodes that are managed by systemd and accessed over SSH."""

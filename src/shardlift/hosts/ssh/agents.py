@@ -1,4 +1,4 @@
-"""Opens the SSH connections of one login, and calls the host agent on each of its hosts."""
+"""SSH connections and agent clients for the hosts that share one set of credentials."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from shardlift.system.machine import is_local_address
 
 
 class HostAgents:
-    """The host agent of each host that one SSH login reaches."""
+    """The agent clients for all hosts that one SSH account can reach."""
 
     def __init__(self, login: SshLogin, settings: Settings) -> None:
         self._log = CommandLog(settings.home)
@@ -34,7 +34,7 @@ class HostAgents:
         return self._agents[address]
 
     async def find_engines(self, nodes: Mapping[str, tuple[str, int]]) -> Mapping[str, EngineFound]:
-        """Return how each node is installed, by its name. `nodes`: the address and the process id that each reports."""
+        """Return each node's installation, by name. `nodes` maps names to the address and PID that the node reports."""
         found = await on_each(nodes.values(), lambda node: self.agent(node[0]).find(node[1]))
         return dict(zip(nodes, found, strict=True))
 

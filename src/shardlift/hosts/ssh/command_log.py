@@ -1,4 +1,4 @@
-"""The log of all commands that Shardlift runs on hosts over SSH: one JSON line each, in the home."""
+"""A JSON Lines log, in the state directory, of the commands that Shardlift runs over SSH."""
 
 from __future__ import annotations
 
@@ -8,13 +8,13 @@ from datetime import UTC, datetime
 from logging.handlers import RotatingFileHandler
 from pathlib import Path
 
-_BYTES_MAX = 10 * 2**20  # then the file becomes the old one, and the old one goes
-# Shardlift repeats these questions several times a second, and they change nothing of a node.
+_BYTES_MAX = 10 * 2**20  # rotate at this size, keeping one old file
+# These verbs run several times a second and do not change the node, so only their failures are logged.
 _QUESTIONS = frozenset({"version", "process", "installing", "staged", "ask"})
 
 
 class CommandLog:
-    """Writes to `host-commands/ssh.log`. A command names its task, and the audit log says who began that task."""
+    """The writer for `host-commands/ssh.log`. Commands include their task ID; the audit log shows who started it."""
 
     def __init__(self, home: Path) -> None:
         file = home / "host-commands" / "ssh.log"
@@ -22,7 +22,7 @@ class CommandLog:
         self._handler = RotatingFileHandler(file, maxBytes=_BYTES_MAX, backupCount=1, encoding="utf-8", delay=True)
 
     def __call__(self, host: str, argv: tuple[str, ...], code: int | None, took_s: float, output: str) -> None:
-        """Write one line. `code`: None if nobody knows how the command ended."""
+        """Log one command. `code` is None if the outcome is unknown."""
         if code == 0 and _QUESTIONS.intersection(argv):
             return
         line = {

@@ -1,4 +1,4 @@
-"""Hosts over SSH, and this machine in the same role: commands as the user that logs in, and as root by sudo."""
+"""Command execution over SSH or locally, as the login user or as root through sudo."""
 
 from __future__ import annotations
 
@@ -23,13 +23,13 @@ if TYPE_CHECKING:
     from shardlift.hosts.ssh.ssh_connection import Connections
 
 Log = Callable[[str, tuple[str, ...], int | None, float, str], None]
-"""Gets each command at its end: host, argv, exit code (None if unknown), seconds, and the end of its output.
+"""A callback for each finished command: host, argv, exit code (None if unknown), seconds and output tail.
 
-That output is stderr and facts (lines `name<TAB>value`). It never has files or the engine's log, which may contain
-secrets.
+The output consists of stderr and `name<TAB>value` lines. It never includes file contents or the engine log, which may
+contain secrets.
 """
 
-# sshd allows 10 by default, and counts a command that we gave up until it ends.
+# sshd allows 10 sessions by default, and an abandoned command counts until it exits.
 _AT_ONCE = 8
 _LOGGED = 2000
 _SHOWN = 100
@@ -42,7 +42,7 @@ _NEEDS_PASSWORD = re.compile(r"^sudo.*: (a password|interactive authentication) 
 _FORBIDDEN = re.compile(
     r"^(Sorry, user \S+ (may not run sudo|is not allowed to execute)"
     r"|\S+ is not (in the sudoers file|allowed to run sudo)"
-    r"|.*I'm afraid I can't do that).*",  # the last one is that of sudo-rs
+    r"|.*I'm afraid I can't do that).*",  # the last alternative is from sudo-rs
     re.MULTILINE,
 )
 _NEEDS_TERMINAL = re.compile(r"^sudo: sorry, you must have a tty", re.MULTILINE)
@@ -50,9 +50,9 @@ _SUDOERS = advise("run `shardlift host sudoers`, and install the printed line on
 
 
 class SshHosts:
-    """The hosts that one login reaches. Their owner calls `close`, in the same event loop.
+    """The hosts that one SSH account can reach. The caller must close this object in the same event loop.
 
-    `config`: path of the SSH configuration, empty for `~/.ssh/config` and then `system`, as OpenSSH does.
+    `config`: the path of the SSH configuration. If empty, `~/.ssh/config` and then `system` are read, as in OpenSSH.
     """
 
     def __init__(
@@ -68,20 +68,20 @@ class SshHosts:
         self._hosts: dict[str, SshHost] = {}
 
     def host(self, name: str) -> SshHost:
-        """Return the host with this name, address or alias. It connects at its first command."""
+        """Return the host with this name, address or alias. The connection opens on first use."""
         if name not in self._hosts:
             self._hosts[name] = SshHost(name, self._connections, self._password, self._log)
         return self._hosts[name]
 
     async def close(self) -> None:
-        """Close all connections. Commands that run end with HostUnreachableError."""
+        """Close all connections. Running commands fail with HostUnreachableError."""
         await self._connections.close()
 
 
 class _SudoPassword:
-    """The sudo password. After the first refusal, no host gets it again.
+    """A sudo password that is never sent to any host again after one rejection.
 
-    Else a wrong password would lock an account that all hosts share.
+    Otherwise, an incorrect password could lock an account that all hosts share.
     """
 
     def __init__(self, password: str | None) -> None:
@@ -91,7 +91,7 @@ class _SudoPassword:
         self._one_by_one = asyncio.Lock()
 
     async def checked(self, host: SshHost) -> str:
-        """Return the password after the host has accepted it."""
+        """Return the password after verifying, once per host, that sudo accepts it."""
         if self._password is None:
             raise DriverError(
                 f"sudo on {host.name} wants a password for this command, and Shardlift has none", remedy=_SUDOERS
@@ -100,7 +100,7 @@ class _SudoPassword:
             if self._refusal is not None:
                 raise self._refusal
             if host.name not in self._accepted:
-                # Alone, because sudo would take further input for further attempts.
+                # Send only the password, because sudo would treat further input as more attempts.
                 done = await host.sudo("-v", password=self._password)
                 if done.code:
                     self._refusal = DriverError(
@@ -114,7 +114,7 @@ class _SudoPassword:
 
 
 class SshHost:
-    """One host over SSH. It implements `Host`."""
+    """A `Host` that is accessed over SSH."""
 
     def __init__(
         self, name: str, connections: Connections | LocalConnections, password: _SudoPassword, log: Log | None
@@ -152,9 +152,9 @@ class SshHost:
         return ours
 
     async def sudo(self, *arguments: str, stdin: bytes = b"", password: str | None = None) -> Completed:
-        """Run sudo. Raises DriverError if the host has none, or if its sudoers file forbids the command.
+        """Run sudo. Raises DriverError if it is not installed or the sudoers file forbids the command.
 
-        sudo gets the password only if it asks for it. `-k` makes it ask even if it has just accepted one.
+        The password is sent only if sudo prompts for it. `-k` forces the prompt even if credentials are cached.
         """
         options = ("-n",) if password is None else (*_READ_PASSWORD, "-p", _PROMPT)
         answer = None if password is None else (_PROMPT, password)
@@ -172,7 +172,7 @@ class SshHost:
         return done
 
     async def require_intact_input(self, password: str) -> None:
-        """Raise DriverError if sudo reads beyond the password, which it has accepted. Early releases of sudo-rs do."""
+        """Raise DriverError if sudo consumes the input that follows a valid password, as early sudo-rs releases do."""
         argv = ("sh", "-c", '"$@" && tail -n 1', "sh", *_SUDO, *_READ_PASSWORD, "-v")
         done = await self._execute(argv, f"{password}\ninput\n".encode())
         if done.code == 0 and not done.stdout:
@@ -197,7 +197,7 @@ class SshHost:
     async def _reported(
         self, argv: Sequence[str], work: Coroutine[None, None, Completed], timeout_s: float
     ) -> Completed:
-        """Do the work within the time limit, and log its end."""
+        """Await a command with a timeout, and log its outcome."""
         begun_s = time.monotonic()
         code, output = None, "Shardlift abandoned the command"
         shown = shlex.join(argv)[:_SHOWN]

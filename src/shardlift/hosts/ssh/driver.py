@@ -1,4 +1,4 @@
-"""The driver for adopted clusters, over SSH. It adds reboots and moves to the upgrades of `units`."""
+"""The SSH driver for adopted clusters. Extends `Units` with reboots and node moves."""
 
 from __future__ import annotations
 
@@ -29,17 +29,16 @@ _WITHOUT_DATA = (InstanceType.MASTER, InstanceType.CLIENT)
 
 @dataclass(eq=False, repr=False, kw_only=True)
 class RemoteHosts(Units, Machines):
-    """The hosts of one adopted cluster.
+    """The driver for the hosts of one adopted cluster.
 
-    If a node moves, its old host keeps all that it has, so the node can go back there.
-
-    `access`: how Shardlift calls the cluster, and so what it asks of a node's certificate.
+    When a node moves, its old host keeps all of its files, so the move can be reverted. `access`: how Shardlift
+    connects to the cluster, which determines its requirements for node certificates.
     """
 
     access: Access | None = None
 
     async def survey(self, node: Node, host: str) -> NewHost:
-        """Ask a spare host. Raises DriverError if the node cannot move there."""
+        """Inspect a spare host. Raises DriverError if the node cannot move there."""
         model = await self._model(node)
         unit, release = self.unit(model), self.release(node)
         installed = await self.agent(model).installed(unit)
@@ -64,7 +63,7 @@ class RemoteHosts(Units, Machines):
         await self.agent(model).require_programs(Purpose.MOVE_OUT, installed.kind)
         await self.agent_of(host).require_programs(Purpose.MOVE_IN | Purpose.INSTALL)
         (folder, *_) = await self.agent(model).data_folders(unit)
-        found = await self.agent_of(host).survey(model.address, folder)  # once: people wait for the answer
+        found = await self.agent_of(host).survey(model.address, folder)  # no retries: the operator is waiting
         for address in (host, model.address):
             await self.agent_of(address).require_current("move a node safely")
         if problem := _unfit(found, str(release.engine), str(release.version)):
@@ -76,7 +75,7 @@ class RemoteHosts(Units, Machines):
         return NewHost(host, node.address, found.address, found.free_bytes, lent, names=tuple(names.items()))
 
     async def _model(self, node: Node) -> Node:
-        """Return the node itself. If its host or its installation is lost, return one that works alike."""
+        """Return the node to copy files from: the node itself, or a similar one if its host or installation is lost."""
         problem: DriverError | None = None
         for one in (node, *sorted(self._others(node), key=lambda other: other.roles != node.roles)):
             try:
@@ -129,7 +128,7 @@ class RemoteHosts(Units, Machines):
         served = {int(address.rpartition(":")[2]): certificate for address, certificate in rehearsal.served}
         nodes = _settings(await self._files(self._others(node))) | {node.name: move.settings}
         found = await move.findings(await move.footprint(), nodes, served)
-        if blocking := [one for one in found if one.severity is Severity.BLOCK]:  # they say more than the engine
+        if blocking := [one for one in found if one.severity is Severity.BLOCK]:  # clearer than the engine's error
             raise DriverError(
                 f"{node.name} cannot move to {host.name}: {'; '.join(f'{x.reason} ({x.evidence})' for x in blocking)}",
                 remedy=advise("{}; then try again", join_remedies("; ", (one.remedy for one in blocking))),
@@ -215,7 +214,7 @@ class RemoteHosts(Units, Machines):
 
 
 def _unfit(found: SpareSeen, package: str, version: str) -> tuple[str, str] | None:
-    """Return why no node can move to the host, and the remedy."""
+    """Return the reason and remedy if the host cannot receive a node, otherwise None."""
     if found.engines:
         return f"an engine is already running there ({', '.join(found.engines)})", "choose a host without one"
     if not found.address:
@@ -227,7 +226,7 @@ def _unfit(found: SpareSeen, package: str, version: str) -> tuple[str, str] | No
 
 
 def _renamed(files: Files, names: Mapping[str, str], move: Move | None = None) -> Files:
-    """Return the files with other names of hosts. `move`: they are those of the node that moves."""
+    """Return the files with host names replaced. Pass `move` if they belong to the moving node."""
     return {name: moved_file(own, name, names, move.arrival if move else None) for name, own in files.items()}
 
 

@@ -1,4 +1,7 @@
-"""The starts of one rehearsal. If the first one fails, two more show whether target, metadata or host are to blame."""
+"""The test starts of a rehearsal.
+
+If the first start fails, up to two more determine whether the target version, the metadata or the host is the cause.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +26,7 @@ class Rehearser(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class UnitRehearser:
-    """The `Rehearser` of a systemd unit. `roles`: those that the node has reported."""
+    """The `Rehearser` for a systemd unit. `roles` are the roles that the node reported."""
 
     agent: HostAgent
     settings_file: str
@@ -36,7 +39,10 @@ class UnitRehearser:
         return await self.agent.rehearse(unit, package, version, files, metadata=metadata, overrides=overrides)
 
     async def find_overrides(self, unit: str, files: Mapping[str, bytes]) -> dict[str, str] | None:
-        """Return the settings that only the copy gets. None if its file is unreadable, which a rollback can repair."""
+        """Return the settings to override in the sandbox.
+
+        Returns None instead of failing if the settings file is unreadable, because a rollback can repair it.
+        """
         try:
             content = files.get(self.settings_file) or await self.agent.read(unit, self.settings_file)
             if content is None:
@@ -54,10 +60,13 @@ class UnitRehearser:
 async def rehearsed(
     agent: Rehearser, unit: str, present: str | None, image: Image, files: Mapping[str, bytes]
 ) -> Rehearsal:
-    """Start a copy of the node with the image, these files and the node's metadata. `present`: its version now.
+    """Test-start a copy of the node with the target image, the given files and the node's metadata.
 
-    Each start has a fresh copy of the metadata. What fails without it blocks, whatever happens with it.
-    `present` is None if that version is no longer installed. Then no start with it can excuse a failure.
+    Each start gets a fresh copy of the metadata. A failure without metadata is blocking, regardless of the result with
+    it.
+
+    `present`: the node's current version, or None if that is no longer installed. In that case, no control start is
+    possible, so a failure always counts.
     """
     package, target = str(image.engine), str(image.version)
     ended = await agent.rehearse(unit, package, target, files)

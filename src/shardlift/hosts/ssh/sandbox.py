@@ -1,4 +1,4 @@
-"""The sandbox of a comparison, on the host of a node. `agent/shell/sandbox.sh` makes it, and relays its HTTP."""
+"""The comparison sandbox on a node's host. `agent/shell/sandbox.sh` creates it and relays HTTP requests."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ from shardlift.model.host_programs import Purpose
 
 _STARTED_S = 900.0  # the agent unpacks a package, and gives up after 600 s
 
-# Brings a release to the host, and returns the files that it needs. It gets the kind of the node's installation, and
-# the files of its configuration that someone has edited.
+# Stages a release on the host and returns the configuration files for it. Also receives the node's installation type
+# and the names of its modified configuration files.
 Bring = Callable[[Image, str, Collection[str]], Awaitable[Mapping[str, bytes]]]
 
 
 @dataclass
 class UnitSandbox(Sandbox):
-    """The sandbox beside a systemd unit. `key`: the id of the comparison."""
+    """A comparison sandbox on the host of a systemd unit. `_key` is the comparison ID."""
 
     _agent: HostAgent
     _unit: str

@@ -1,7 +1,7 @@
-"""Runs a script of the operator on a host, as the user that logs in there: never as root, unless this user is root.
+"""Execution of operator scripts on a host as the login user, never through sudo.
 
-The script goes on if Shardlift or the connection ends. Its files are in a folder of this user, named after a key. So
-each key runs it once, and a later call finds its end.
+A script keeps running if Shardlift exits or the connection is lost. Its files are stored in a per-key directory under
+the user's home, so it runs once per key and a later call can collect the result.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ tail -c 2000 "$1/output" 2>/dev/null
 
 
 def script_of(file: str) -> bytes:
-    """Return a script as the hosts need it: with LF as its line end, and no byte order mark. Raises UsageError."""
+    """Read a script, convert its line endings to LF and remove any byte order mark. Raises UsageError if invalid."""
     content = content_of(file, "script")
     try:
         text = _with_newlines(text_of(content, "#"))
@@ -57,7 +57,10 @@ def script_of(file: str) -> bytes:
 
 
 def _with_newlines(text: str) -> str:
-    """A single CR is a line end only if the first line ends with one. Elsewhere the script may mean to print it."""
+    """Convert line endings to LF.
+
+    A lone CR counts as a line ending only if the first line ends with one. Otherwise the script may intend to print it.
+    """
     first = text.partition("\n")[0].rstrip("\r")
     *lines, last = text.split("\n")
     plain = "\n".join([*(line.rstrip("\r") for line in lines), last])
@@ -67,14 +70,14 @@ def _with_newlines(text: str) -> str:
 async def run_script(
     agent: NodeAgent, name: str, script: bytes, *, key: str, environment: Mapping[str, str], timeout_s: float
 ) -> Ended:
-    """Run the script once for this key, and return its end. After a failure, the next call runs it again.
+    """Run the script once for this key, and return its result. After a failure, the next call runs it again.
 
-    `name`: that of the node, for messages. Raises DriverError if something has ended the script, such as a reboot.
+    `name`: the node name, for messages. Raises DriverError if the script was terminated, for example by a reboot.
     """
     variables = [f"{variable}={value}" for variable, value in environment.items()]
     words = [key, hashlib.sha256(script).hexdigest(), f"{timeout_s:.0f}", *variables]
     await _shell(agent, name, _BEGIN, *words, stdin=script)
-    while True:  # `timeout` ends the script
+    while True:  # bounded by `timeout` on the host
         state, _, output = (await _shell(agent, name, _LOOK, key)).partition("\n")
         if state == "runs":
             await asyncio.sleep(_LOOK_S)
@@ -92,7 +95,7 @@ async def run_script(
 
 
 async def forget_script(agent: NodeAgent, key: str) -> None:
-    """Remove what the script has left, so that it can run again."""
+    """Remove the script's files from the host, so that it can run again."""
     await agent.as_user(["sh", "-c", 'rm -rf "$HOME/.cache/shardlift/$1"', "sh", key])
 
 

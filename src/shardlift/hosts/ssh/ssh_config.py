@@ -1,7 +1,7 @@
-"""Let asyncssh read each SSH configuration that OpenSSH reads.
+"""Conversion of OpenSSH configuration files to the subset that asyncssh understands.
 
-asyncssh refuses a comment behind a value, a time such as 1m, the name of a port, and other encodings than the system's.
-It gives another meaning to a comma in `Host`, a backslash, `ProxyCommand=` and the order of included files.
+asyncssh rejects trailing comments, durations such as 1m, named ports and encodings other than the system's. It also
+differs from OpenSSH on commas in a Host line, backslashes, `ProxyCommand=` and the order of included files.
 """
 
 from __future__ import annotations
@@ -26,10 +26,10 @@ _DEPTH_MAX = 16  # as in OpenSSH
 
 
 def for_asyncssh(file: str, folder: Path, depth: int = 0) -> str:
-    """Return the file, or a copy in this folder that means the same and that asyncssh accepts.
+    """Return the path of the SSH configuration file, or of an equivalent copy that asyncssh accepts.
 
-    The copy has the whole path of the file below the folder. So without the folder, an error names the operator's file.
-    Raises OSError or ValueError if OpenSSH could not read the file either.
+    The copy has the file's full path under the given directory, so removing that prefix from an error message yields
+    the original path. Raises OSError or ValueError if OpenSSH could not read the file either.
     """
     content = Path(file).expanduser().read_bytes()
     lines = text_of(content, "#").splitlines()
@@ -43,7 +43,7 @@ def for_asyncssh(file: str, folder: Path, depth: int = 0) -> str:
 
 
 def _plain(line: str, folder: Path, depth: int) -> str:
-    """Return the line in words that asyncssh reads as OpenSSH does. The number of lines stays, for error messages."""
+    """Rewrite a line so that asyncssh interprets it as OpenSSH does. Line numbers are preserved for error messages."""
     found = _KEYWORD.match(line)
     if found is None:
         return line
@@ -60,7 +60,7 @@ def _plain(line: str, folder: Path, depth: int) -> str:
 
 
 def _value(keyword: str, text: str) -> str | None:
-    """Return the value for asyncssh, or None if it means that nothing is set."""
+    """Convert an option value for asyncssh, or return None if the option should be omitted."""
     word = text.strip().strip('"')
     if keyword in _TIMES:
         return None if word == "none" else _TIME.sub(lambda time: str(_seconds(time[1])), text)
@@ -82,7 +82,7 @@ def _seconds(time: str) -> int:
 
 
 def _included(line: str, folder: Path, depth: int) -> str:
-    """Return the line, with the files in their order, and with copies instead of those that need one."""
+    """Rewrite an Include line to list its files in OpenSSH's order, using converted copies where necessary."""
     places = [Path("~/.ssh").expanduser() / Path(pattern).expanduser() for pattern in shlex.split(line)[1:]]
     files = [file for place in places for file in sorted(glob(str(place))) if Path(file).is_file()]  # noqa: PTH207  (the pattern is a whole path)
     readable = [for_asyncssh(file, folder, depth + 1) for file in files]

@@ -1,6 +1,6 @@
-"""SSH connections by the user's own configuration. Each refusal becomes one sentence with its remedy.
+"""SSH connections based on the user's own SSH configuration. Failures are reported with a cause and remedy.
 
-asyncssh takes about half a second to import, so only `commands.py` imports this module, and late.
+asyncssh takes about half a second to import, so only `commands.py` imports this module, and lazily.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ _STDERR_KEPT = _GREETING_MAX = 64 * 2**10
 _BEGIN = "shardlift-output:"
 _CONNECT_S = 15.0
 _STREAMS_PER_CONNECTION = 8  # sshd allows 10 sessions by default
-# A host that loses its power is noticed after 8 s.
+# These values detect a host's power loss after 8 s.
 _ALIVE_EVERY_S, _ALIVE_MISSED_MAX = 2, 3
 
 _JUMP = re.compile(r"(?:ssh://)?(?:(?P<user>.+)@)?\[?(?P<host>[^]@]+?)\]?(?::(?P<port>\d+))?")
@@ -49,9 +49,10 @@ _KEY_TYPES = (
 
 @dataclass(frozen=True, slots=True)
 class Destination:
-    """Where a connection leads. `user` and `port` None: as the SSH configuration says. `jump`: the jump host before.
+    """The target of an SSH connection. If the user or port is None, the SSH configuration provides it.
 
-    `lane`: distinguishes several connections to one host. Commands use lane 0, and streams the others.
+    `jump`: the jump host to connect through. `lane`: distinguishes multiple connections to one host. Commands use lane
+    0, and streams use the others.
     """
 
     host: str
@@ -62,10 +63,10 @@ class Destination:
 
 
 class Connections:
-    """One connection for each destination. It opens at the first use, and again after a loss.
+    """A pool with one SSH connection per destination, opened on first use and reopened if it is lost.
 
-    Hosts behind the same jump host share the connection to it. `user` None: as the SSH configuration says. `config` is
-    the path of that configuration, empty for `~/.ssh/config` and then `system`.
+    Hosts behind the same jump host share the connection to it. If the user is None, the SSH configuration provides it.
+    `config` is the path of that configuration; if empty, `~/.ssh/config` and then `system` are read.
     """
 
     def __init__(self, user: str | None, config: str, system: str) -> None:
@@ -82,10 +83,10 @@ class Connections:
         return str((await self._connection(Destination(host, self._user))).get_extra_info("username"))
 
     async def execute(self, host: str, command: str, stdin: bytes, answer: tuple[str, str] | None = None) -> Completed:
-        """Run the command to its end. Raises HostUnreachableError if the connection is lost before.
+        """Run a command to completion. Raises HostUnreachableError if the connection is lost.
 
-        `answer`: a question and its answer. When the question appears on stderr, we send the answer as a line before
-        `stdin`. Without the question we send nothing.
+        `answer`: a prompt and its reply. When the prompt appears on stderr, the reply is sent as one line, followed by
+        `stdin`. If it never appears, nothing is sent.
         """
         to = Destination(host, self._user)
         connection = await self._connection(to)
@@ -108,7 +109,7 @@ class Connections:
         finally:
             exchange.abort()
         code = channel.get_returncode()
-        # Some servers send no end of the output. Then the output is whole only if the connection outlives the command.
+        # Some servers send no EOF. In that case, the output is complete only if the connection is still open.
         if code is None or (connection.is_closed() and not exchange.at_end):
             raise _lost(to, str(exchange.loss or "it did not report an exit status"))
         return exchange.completed(to, code)
@@ -135,7 +136,7 @@ class Connections:
         copying.add_done_callback(release)
 
     async def close(self) -> None:
-        """Close all connections. Commands that run end with HostUnreachableError."""
+        """Close all connections. Running commands fail with HostUnreachableError."""
         self._closed = True
         for copying in self._copying:
             copying.cancel()
@@ -148,7 +149,7 @@ class Connections:
                 await opened.wait_closed()
 
     async def _connection(self, to: Destination) -> asyncssh.SSHClientConnection:
-        """Return the open connection. All callers wait for one attempt, which goes on if one of them gives up."""
+        """Return an open connection. Concurrent callers share one attempt, which continues if one is canceled."""
         task = self._opened.get(to)
         if not self._closed and (task is None or (task.done() and not _usable(task))):
             # The connection is shared, and must send its keepalives while this caller is paused.
@@ -164,7 +165,7 @@ class Connections:
             return await self._open_with(to, folder)
 
     async def _open_with(self, to: Destination, folder: str) -> asyncssh.SSHClientConnection:
-        """Open the connection. `folder` is for copies of files that asyncssh would refuse."""
+        """Open the connection, using a temporary directory for converted configuration files."""
         at = ""
         try:
             setup = await self._setup(to, Path(folder))
@@ -197,7 +198,7 @@ class Connections:
 async def _copy_streams(
     connection: asyncssh.SSHClientConnection, command: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
 ) -> None:
-    """Run the command between these streams until it exits. A failure only ends the output."""
+    """Run a command with its input and output connected to these streams. On failure, the output simply ends."""
     with suppress(asyncssh.Error, OSError):
         async with connection.create_process(
             command, stdin=reader, stdout=writer, stderr=asyncssh.DEVNULL, encoding=None, request_pty=False, env=None,
@@ -207,10 +208,11 @@ async def _copy_streams(
 
 
 class _Client(asyncssh.SSHClient):
-    """Keep the host key that known_hosts does not have, and offer the keys of the agent last.
+    """An SSH client that records an untrusted host key and offers the SSH agent's keys last.
 
-    The library offers them first, and a server ends the login after six wrong keys. `agent`: its socket. `named`: the
-    public keys of the configuration, which come before others; with `only`, no others come.
+    asyncssh offers them first by default, and servers disconnect after six rejected keys. `agent`: the agent's socket.
+    `named`: the configured public keys, which are offered before the agent's others. With `only`, no others are
+    offered.
     """
 
     refused: asyncssh.SSHKey | None = None
@@ -240,7 +242,7 @@ class _Client(asyncssh.SSHClient):
 
 
 class _Exchange(asyncssh.SSHClientSession[bytes]):
-    """The input and output of one command. All output is read, and a part of it kept."""
+    """The input and output of one command. All output is read, but only a limited amount is retained."""
 
     def __init__(self, stdin: bytes, answer: tuple[str, str] | None) -> None:
         self._stdin = stdin
@@ -279,13 +281,13 @@ class _Exchange(asyncssh.SSHClientSession[bytes]):
         self.loss = exc
 
     def abort(self) -> None:
-        """Give up the command if it still runs. It may go on without us."""
+        """Abort the channel. The command may keep running on the host."""
         if self._channel is not None:
             self._channel.abort()
 
     def completed(self, to: Destination, code: int) -> Completed:
         greeting, begun, output = bytes(self._stdout).partition(f"{_BEGIN}\n".encode())
-        if not begun:  # the login ran something else, or nothing
+        if not begun:  # the login shell ran a different command, or none
             greeting, output = b"", greeting
         printed = self._stdout_bytes - len(greeting) - len(begun)
         if printed > _STDOUT_MAX or self._stdout_bytes > len(self._stdout):
@@ -305,9 +307,9 @@ class _Exchange(asyncssh.SSHClientSession[bytes]):
 
 @dataclass(frozen=True, slots=True)
 class _Setup:
-    """What the SSH configuration and known_hosts say about one destination. `options` are those of `connect`.
+    """The SSH configuration and known hosts for one destination.
 
-    `config`: the file that a person would have to name, or nothing.
+    `options` are passed to `asyncssh.connect`. `config`: the file that an operator would pass to `ssh -F`, or empty.
     """
 
     to: Destination
@@ -318,7 +320,7 @@ class _Setup:
 
     @classmethod
     async def read(cls, to: Destination, config: str, files: tuple[str, ...]) -> _Setup:
-        """Read the files of the configuration; the first one wins. Raises OSError or ValueError if one is unusable."""
+        """Load the configuration files, with earlier ones taking precedence. Raises OSError or ValueError."""
         options: dict[str, Any] = {"host": to.host, "config": list(files)}
         options |= {"username": to.user} if to.user else {}
         options |= {"port": to.port} if to.port else {}
@@ -329,7 +331,7 @@ class _Setup:
         options["known_hosts"] = known = _known_hosts(known_files)
         trusted, authorities, *_ = known.match(found.host_key_alias or found.host, "", found.port)
         if not authorities and not said("HostKeyAlgorithms"):
-            # First the types that we know, but all of them: a host that was installed again may have another type.
+            # Prefer the known key types, but allow all of them: a reinstalled host may use a different type.
             types = {kind.decode() for key in trusted for kind in key.sig_algorithms}
             options["server_host_key_algs"] = sorted(_KEY_TYPES, key=lambda kind: kind not in types)
         if said("IdentityFile"):  # asyncssh fails if one is missing; OpenSSH does not
@@ -342,7 +344,7 @@ class _Setup:
 
     @property
     def place(self) -> str:
-        """Where the configuration leads, for an error: ` at 10.0.0.7:2222`."""
+        """The resolved address as a suffix for error messages, such as " at 10.0.0.7:2222"."""
         host = f"[{self.found.host}]" if ":" in self.found.host else self.found.host
         return f" at {host}:{self.found.port}" + (f" through {self.jump.host}" if self.jump else "")
 
@@ -411,14 +413,14 @@ class _Setup:
         return DriverError(f"{self.to.host} rejected the SSH login of {self.found.username}", remedy=remedy)
 
     def _by_hand(self) -> str:
-        """Return the command that a person would run."""
+        """Return the equivalent `ssh` command for an operator to run."""
         config = ["-F", self.config] if self.config else []
         port = ["-p", str(self.to.port)] if self.to.port else []
         return shlex.join(["ssh", *config, *port, f"{self.to.user}@{self.to.host}" if self.to.user else self.to.host])
 
 
 def _public_keys(files: Iterable[str]) -> frozenset[bytes]:
-    """Return the public keys that belong to these files. A private key with a passphrase has one beside it."""
+    """Load the `.pub` file next to each private key. Unlike the key itself, it never needs a passphrase."""
     found = set()
     for file in _existing([f"{file}.pub" for file in files]):
         with suppress(OSError, asyncssh.KeyImportError):
@@ -427,7 +429,7 @@ def _public_keys(files: Iterable[str]) -> frozenset[bytes]:
 
 
 def _jump_of(to: Destination, spec: object) -> Destination | None:
-    """Return the last jump host of a ProxyJump, with those before it."""
+    """Parse a ProxyJump value and return the last jump host, linked to the preceding ones."""
     jump = None
     for hop in spec.split(",") if isinstance(spec, str) else ():
         found = _JUMP.fullmatch(hop.strip())
@@ -447,7 +449,7 @@ def _known_hosts(files: tuple[str, ...]) -> asyncssh.SSHKnownHosts:
     return _parsed(tuple((file, Path(file).stat().st_mtime_ns) for file in files))
 
 
-@lru_cache(maxsize=8)  # each key takes 0.1 ms, and hundreds of hosts may read the same thousands
+@lru_cache(maxsize=8)  # parsing takes 0.1 ms per key, and hundreds of hosts may share thousands of keys
 def _parsed(files: tuple[tuple[str, int], ...]) -> asyncssh.SSHKnownHosts:
     return asyncssh.import_known_hosts(
         "\n".join(Path(file).read_bytes().decode("utf-8", "replace") for file, _ in files)
@@ -468,7 +470,10 @@ def _has_passphrase(key: str) -> bool:
 
 
 def _reason(error: OSError) -> str:
-    """Return what the system says. asyncio has other words there, and the resolver has numbers of its own."""
+    """Return the operating system's message for an error.
+
+    asyncio substitutes its own text, and resolver errors have their own negative codes.
+    """
     return os.strerror(error.errno) if error.errno and error.errno > 0 else error.strerror or str(error)
 
 

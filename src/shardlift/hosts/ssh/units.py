@@ -1,4 +1,4 @@
-"""Nodes that systemd runs, from a package or an archive: their releases, rehearsals and configuration."""
+"""Releases, rehearsals and configuration for systemd-managed nodes installed from a package or an archive."""
 
 # ruff: noqa: ARG002  # the protocol names the arguments
 
@@ -36,11 +36,11 @@ from shardlift.model.host_programs import Purpose
 from shardlift.system.deadlines import Deadline
 from shardlift.text.remedy import advise
 
-_BEGUN_S = 20.0  # from the request to start until systemd has a process
-_PREPARED_S = 900.0  # the same, while commands of ExecStartPre= run
+_BEGUN_S = 20.0  # from the start request until systemd reports a process
+_PREPARED_S = 900.0  # the same, while ExecStartPre= commands are running
 _INSTALLED_S = 1800.0
 _REBOOTS_MAX = 2  # during one installation
-_REVERT_STOP_S = 60.0  # the node has failed already, and is in no cluster
+_REVERT_STOP_S = 60.0  # the node has already failed and is not in the cluster
 _DEFAULTS = (OPTIONS, LOGGING)
 _RELEASES = frozenset({"deb", "rpm", "tar"})
 _PROPOSED = (".dpkg-dist", ".rpmnew")
@@ -48,9 +48,9 @@ _PROPOSED = (".dpkg-dist", ".rpmnew")
 
 @dataclass(eq=False, repr=False)
 class Units(AgentKeeper, Revertible):
-    """The nodes of one cluster. `_units`: the systemd unit of each node, by its name.
+    """A driver for nodes that run as systemd units.
 
-    `agent_of` returns the agent of the host with this address.
+    `_units`: each node's unit, by node name. `agent_of` returns the agent for a host address.
     """
 
     inspects = True
@@ -64,12 +64,12 @@ class Units(AgentKeeper, Revertible):
     def __post_init__(self) -> None:
         self._nodes = tuple(self._nodes)
         self._hosts = {node.address: node for node in self._nodes}
-        self._defaults: dict[tuple[str, Version, str], bytes] = {}  # files as releases bring them, by node
+        self._defaults: dict[tuple[str, Version, str], bytes] = {}  # packaged default files, by node
         self._kinds: dict[str, str] = {}  # deb, rpm or archive, by node
-        self._turns = defaultdict[str, asyncio.Lock](asyncio.Lock)  # a host installs for one node at a time
+        self._turns = defaultdict[str, asyncio.Lock](asyncio.Lock)  # one installation per host at a time
 
     async def inspect(self, nodes: Collection[Node], rehearse: Image | None = None) -> Mapping[str, HostReport]:
-        """Inspect all hosts at once. Nodes that share a host have their rehearsals in turn."""
+        """Inspect all hosts in parallel. Nodes that share a host are rehearsed one at a time."""
         turns = defaultdict[str, asyncio.Lock](asyncio.Lock)
 
         async def on(node: Node) -> HostReport:
@@ -100,9 +100,9 @@ class Units(AgentKeeper, Revertible):
     async def _find_restore_problem(
         self, node: Node, installed: Installed, *, rehearse: bool
     ) -> tuple[str, str] | None:
-        """Return cause and remedy if the running version, which is no longer installed, could not be restored.
+        """Return the cause and remedy if the running version, which is no longer installed, could not be restored.
 
-        The scripts of the other package may have converted the keystore or edited settings. Only a start shows that.
+        The other package's scripts may have converted the keystore or edited settings, which only a test start reveals.
         """
         agent, unit, release = self.agent(node), self.unit(node), self.release(node)
         package, version = str(release.engine), str(release.version)
@@ -124,7 +124,7 @@ class Units(AgentKeeper, Revertible):
 
     async def inspect_start(self, nodes: Collection[Node]) -> Mapping[str, HostReport]:
         async def on(node: Node) -> HostReport:
-            agent = self.agent_of(node.address)  # it asks once, because the host may be dead
+            agent = self.agent_of(node.address)  # no retries, because the host may be down
             try:
                 with doing(node.name, "checking the requirements for its next start"):
                     report = await agent.startable(self.unit(node))
@@ -142,13 +142,13 @@ class Units(AgentKeeper, Revertible):
         return {node.name: report for node, report in zip(nodes, await on_each(nodes, on), strict=True)}
 
     async def _rehearse(self, node: Node, report: HostReport, image: Image) -> Rehearsal:
-        """Start a copy of the node with the image and with the files that Shardlift would give it."""
+        """Test-start a copy of the node with the image and its translated configuration."""
         edited = [one.removeprefix(f"{report.config}/") for one in report.edited]
         try:
             changes = await self._changes(node, image, _keeps(report.installed.kind, edited))
         except HostUnreachableError:
             raise
-        except DriverError as error:  # only a person can decide what the file should say
+        except DriverError as error:  # the file needs an operator's decision
             return Rehearsal(starts=False, cause=error.explanation)
         files = {name: change.content for name, change in changes.items()}
         present = None if self._is_replaced(node, report.installed) else report.installed.version
@@ -175,10 +175,10 @@ class Units(AgentKeeper, Revertible):
         return UnitSandbox(self.agent_of(node.address), self.unit(node), key, bring)
 
     async def _changes(self, node: Node, image: Image, keeps: Collection[str]) -> dict[str, Change]:
-        """Return the files that the node needs for the image, by their names, without those that stay.
+        """Return the configuration changes that the node needs for the image, by file name.
 
-        The rehearsal and the upgrade both use this. A file that fits already does not change again. `keeps`: the files
-        with defaults that no package manager replaces.
+        Used by both the rehearsal and the upgrade. Files that are already up to date are omitted. `keeps`: the default
+        files that no package manager replaces.
         """
         source, settings = self.release(node), f"{image.engine}.yml"
         changes: dict[str, Change] = {}
@@ -194,12 +194,12 @@ class Units(AgentKeeper, Revertible):
         return changes
 
     async def _with_defaults(self, node: Node, image: Image, name: str, own: bytes) -> Change:
-        """Return the file with the defaults of the image, and with all changes of the operator."""
+        """Merge the image's defaults into a configuration file, keeping the operator's changes."""
         source = self.release(node)
         old, new = await self._packaged(node, source.version, name), await self._packaged(node, image.version, name)
         fit = partial(with_defaults, name, own, new, old=source if old is None else old)
         oldest, newest = fit(image.java_min), fit(image.java_max)
-        if oldest == newest:  # ask the host for its Java only if this makes a difference
+        if oldest == newest:  # query the host's Java version only if it affects the result
             return newest
         return fit(_java(await self.agent(node).inspect(self.unit(node)), image))
 
@@ -212,9 +212,9 @@ class Units(AgentKeeper, Revertible):
         return content
 
     async def prepare(self, image: Image) -> None:
-        """Bring the release and the plugins to all hosts, so that nothing can be missing after a node has stopped.
+        """Stage the release and plugins on all hosts, so that nothing is missing after a node has stopped.
 
-        Packages come from the host's own source, or else from here.
+        Packages come from the host's own repository if possible, and are uploaded otherwise.
         """
 
         async def bring(node: Node) -> None:
@@ -222,7 +222,7 @@ class Units(AgentKeeper, Revertible):
                 await self._bring(image, node)
             except HostUnreachableError:
                 raise
-            except DriverError:  # this runs before the check of the hosts, and a missing program is the better cause
+            except DriverError:  # the hosts have not been checked yet, so report a missing program first
                 await self.agent(node).require_programs(Purpose.INSTALL, self._kinds.get(node.name, ""))
                 raise
 
@@ -252,7 +252,7 @@ class Units(AgentKeeper, Revertible):
                 await self._packaged(node, image.version, name)
 
     async def stage(self, node: Node, kind: str, package: str, version: str) -> None:
-        """Let the host download the package. If it cannot, send the one that the operator has given to Shardlift."""
+        """Download a package on the host. If that fails, upload the copy that the operator added to Shardlift."""
         try:
             await self.agent(node).stage(package, version)
         except HostUnreachableError:
@@ -264,9 +264,9 @@ class Units(AgentKeeper, Revertible):
             await self.send(node, (package, version, kind), path)
 
     async def send(self, node: Node, file: tuple[str, str, str], path: Path) -> None:
-        """Send a file in parts. After a lost connection, the present part is sent again.
+        """Upload a file in parts. After a lost connection, the current part is sent again.
 
-        `file`: package, version and name, as the host agent knows it.
+        `file`: the package, version and name that identify it to the host agent.
         """
         part = 0
         with path.open("rb") as source:
@@ -328,11 +328,11 @@ class Units(AgentKeeper, Revertible):
         reference, release = f"{installed.package}:{installed.version}", self.release(node)
         if (
             installed.package != release.engine
-        ):  # such as wazuh-indexer, which counts its own versions and never changes
+        ):  # such as wazuh-indexer, which has its own versions and is never changed
             return node.image_id
         try:
             return self._catalogue.find(reference).id
-        except NotFoundError:  # the catalogue need not know what a host has
+        except NotFoundError:  # the installed release may not be in the catalog
             return reference
 
     async def installed_version(self, node: Node) -> Version | None:
@@ -357,11 +357,11 @@ class Units(AgentKeeper, Revertible):
         async with self._turns[node.address]:
             is_new = await install()
             if sum(one.address == node.address for one in self._nodes) > 1:
-                await install()  # after a crash, the first one may only have waited for that of a neighbour
+                await install()  # after a crash, the first call may only have waited for another node's job
         return is_new
 
     async def _install(self, node: Node, package: str, version: str, key: str) -> bool:
-        """Install a version that is on the host, and return whether it is new there. After a reboot, begin again."""
+        """Install a staged version, retrying after a reboot. Return False if it was already installed."""
         install = partial(self.agent(node).install, key, self.unit(node), package, version)
         is_new = await install()
         deadline, interrupted = Deadline(_INSTALLED_S), 0
@@ -381,13 +381,13 @@ class Units(AgentKeeper, Revertible):
             await asyncio.sleep(LOOK_S)
 
     async def restore(self, node: Node, image: Image, *, key: str, zone: str | None = None) -> Restored:
-        """Change what the target refuses in files that operators have edited. The package has replaced all others.
+        """Update operator-edited files for the target release. The package has already replaced all others.
 
-        Until this ends, nothing can start the engine.
+        The engine cannot be started until this finishes.
         """
         try:
             changes = await self._restored(node, image, key)
-        finally:  # also if only a person can decide what a file should say, because that person must start the engine
+        finally:  # also if a file needs the operator's decision, because they must be able to start the engine
             proposed = await self.agent(node).finish(key, self.unit(node))
         kept = tuple(name.removesuffix(end) for name in proposed for end in _PROPOSED if name.endswith(end))
         return summarize_changes(changes, kept)
@@ -420,7 +420,7 @@ class Units(AgentKeeper, Revertible):
         return (installed.version, installed.state) == (str(self.release(node).version), "installed")
 
     async def _prepare_restore(self, node: Node, package: str, version: str, key: str) -> None:
-        """Bring the old release to the host, and check that it can be installed. Changes nothing of the node."""
+        """Stage the old release and check that it can be installed, without modifying the node."""
         installed = await self.agent(node).installed(self.unit(node))
         try:
             if installed.kind != "archive":  # its old programs are still there
@@ -453,7 +453,10 @@ class Units(AgentKeeper, Revertible):
         await self._prepare_restore(node, str(image.engine), str(image.version), upgrade)
 
     async def take_back(self, node: Node, image: Image, *, key: str, upgrade: str) -> Restored:
-        """Restore the backup of the upgrade, and then empty the node. If the restore cannot begin, nothing changes."""
+        """Restore the pre-upgrade backup, then empty the data directories.
+
+        If the restore cannot start, nothing changes.
+        """
         agent, unit = self.agent(node), self.unit(node)
         await self._install(node, str(image.engine), str(image.version), upgrade)
         changes = await self.remove_bootstrap(node, image, key=upgrade)
@@ -484,7 +487,7 @@ class Units(AgentKeeper, Revertible):
                 )
 
     async def keep_release(self, node: Node, *, key: str) -> None:
-        """If the host does not have its package any more, bring it there first."""
+        """Save the running release for a rollback, first staging its package if the host no longer has it."""
         async with self._turns[node.address]:
             keep = partial(self._kept, "keep", key, node, "release", running=await self.find_replaced_version(node))
             for kind, package, version in (await keep()).rows("lacks"):
@@ -501,11 +504,11 @@ class Units(AgentKeeper, Revertible):
             await super().return_to_kept(node, key=key, attempt=attempt)
 
     def _has(self, node: Node, image: Image) -> bool:
-        """Whether the node has run this very release before. Then no package has to change."""
+        """Return whether the node already ran this release before the task, so that no package needs to change."""
         return self.release(node) == _release(image)
 
     def release(self, node: Node) -> Release:
-        """Return the release that the node ran before. Without an image, its id is `engine:version`."""
+        """Return the release that the node ran before the task. An ID not in the catalog is `engine:version`."""
         try:
             return _release(self._catalogue.find(node.image_id))
         except NotFoundError:
@@ -519,7 +522,7 @@ class Units(AgentKeeper, Revertible):
     async def tidy(self, *, key: str, hosts: Collection[str] = ()) -> None:
         await on_each(self._hosts.values(), lambda node: self.agent(node).tidy(key))
         for address in {*hosts} - {*self._hosts}:
-            # It may be gone for ever; until it is tidy, no engine starts there.
+            # The host may be gone for good. No engine starts there until it has been cleaned up.
             with suppress(HostUnreachableError, OutdatedAgentError):
                 await self.agent_of(address).require_current("clean up a spare host safely")
                 await self.agent_of(address).tidy(key)
@@ -540,7 +543,7 @@ class Units(AgentKeeper, Revertible):
 
 
 def _keeps(kind: str, edited: Collection[str]) -> tuple[str, ...]:
-    """Return the files with defaults that no package manager replaces."""
+    """Return the default configuration files that no package manager will replace."""
     return _DEFAULTS if kind == "archive" else (OPTIONS,) * (OPTIONS in edited)
 
 
@@ -549,9 +552,9 @@ def _release(image: Image) -> Release:
 
 
 def _java(report: HostReport, image: Image) -> int:
-    """Return the feature release that will run the node: the host's own Java, or the newest that the image runs on.
+    """Return the Java feature release that will run the node: the host's own, or the newest that the image supports.
 
-    If the engine brings its own Java, the answer is the same before and after the installation.
+    With a bundled JDK, the result is the same before and after the installation.
     """
     if report.java.startswith(f"{report.home}/jdk/"):
         return image.java_max
