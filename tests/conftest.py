@@ -19,7 +19,7 @@ import pytest_asyncio
 import structlog
 from hypothesis import HealthCheck, settings
 
-# Fixtures import the server and the simulator when a test needs them. So a run of one quick test starts at once.
+# Fixtures import the server and the simulator lazily, so that running a single fast test has no startup delay.
 if TYPE_CHECKING:
     from shardlift.cli.connection.client import Application
     from tests.support.api.api_client import ApiClient
@@ -45,28 +45,29 @@ pytest.register_assert_rewrite(
 
 pytest_plugins = (
     "tests.support.cpu_time",  # --cpu-times lists the most expensive tests
-    "tests.support.needs",  # skips what this machine cannot run, and says so at the end
+    "tests.support.needs",  # skips tests that this machine cannot run, and lists them at the end
 )
 
-# Many containers disable the bytecode cache. Each run, and each process that a test starts, would compile all modules.
+# Many containers disable the bytecode cache. Every test run and subprocess would then recompile all modules.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 sys.dont_write_bytecode = False
 
-# Simulated upgrades make many short-lived objects, and rarer collections make them a fifteenth faster.
+# Simulated upgrades create many short-lived objects. Less frequent garbage collection speeds them up by about 7%.
 gc.freeze()
 gc.set_threshold(50_000)
 
-# A test does not fail because the machine is busy, and each run tries the same examples.
+# Disable deadlines, so that a busy machine cannot fail a test, and use the same examples in every run.
 settings.register_profile("shardlift", deadline=None, derandomize=True, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("shardlift")
 
-# A shell lets background jobs ignore Ctrl-C, and so all programs that the tests start. People run them in a terminal.
+# Background jobs of a shell ignore SIGINT, and the tests' subprocesses would inherit that. Restore the handler, so that
+# they behave as they do in a terminal.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
 def pytest_asyncio_loop_factories(item: pytest.Item) -> Mapping[str, Callable[[], asyncio.AbstractEventLoop]]:
-    """Run the tests of modules with `VIRTUAL_TIME = True` in a loop in which waiting takes no time."""
+    """Use a virtual-time event loop for test modules that set `VIRTUAL_TIME = True`."""
     if not getattr(getattr(item, "module", None), "VIRTUAL_TIME", False):
         return {"real": asyncio.new_event_loop}
     from trials.time import VirtualLoop
@@ -87,7 +88,7 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
 
 @pytest.fixture(autouse=True)
 def on_database(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    """Choose the database of the test: SQLite, unless `pytest_generate_tests` says something else."""
+    """Select the test's database: SQLite, unless `pytest_generate_tests` passes PostgreSQL as the parameter."""
     if getattr(request, "param", "sqlite") == "sqlite":
         yield
         return
@@ -110,7 +111,7 @@ def shared_statements() -> Iterator[None]:
 
 @pytest.fixture(autouse=True)
 def copied_schema(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Run the migrations for new SQLite databases once in each process, except in the tests of homes and the store."""
+    """Run the SQLite migrations once per process and copy the result, except in the config and store tests."""
     if request.path.parent.name not in {"config", "store"}:
         from tests.support.databases.empty_database import copy_or_migrate
 
@@ -119,7 +120,7 @@ def copied_schema(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatc
 
 @pytest.fixture
 def fast_home() -> Iterator[Path]:
-    """An empty home, in memory if the platform allows it: hundreds of journal writes need no disk."""
+    """An empty state directory, in memory if possible so that the many journal writes avoid disk I/O."""
     memory = Path("/dev/shm")
     base = memory if memory.is_dir() and os.access(memory, os.W_OK) else None
     home = Path(tempfile.mkdtemp(prefix="shardlift-test-", dir=base))
@@ -131,7 +132,10 @@ def fast_home() -> Iterator[Path]:
 
 @pytest.fixture(autouse=True)
 def same_logs() -> Iterator[None]:
-    """Restore the configuration of the logs. Commands change it, and would hide what later tests look for."""
+    """Restore the logging configuration after each test.
+
+    CLI commands change it, which would hide log entries that later tests expect.
+    """
     before = structlog.get_config() if structlog.is_configured() else None
     yield
     if before is None:
@@ -144,7 +148,10 @@ def same_logs() -> Iterator[None]:
 def shardlift(
     fast_home: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> Callable[..., tuple[int, Any, str]]:
-    """Run a command on a home of its own. Returns exit code, stdout (parsed with --json) and stderr."""
+    """A function that runs a CLI command in a temporary state directory.
+
+    It returns the exit code, stdout (parsed if --json is given) and stderr.
+    """
     from shardlift.cli.connection.session import Session
     from shardlift.cli.main import run
 
@@ -163,7 +170,7 @@ def shardlift(
 
 @pytest.fixture(scope="session")
 def home_of_books(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A home that has the simulated cluster `books`. Tests copy it, because it takes longer to make than to use."""
+    """A state directory with the simulated cluster `books`. Tests copy it, because creating it is slow."""
     from shardlift.cli.connection.session import Session
     from shardlift.cli.main import run
 
@@ -181,7 +188,7 @@ def home_of_books(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def books(
     home_of_books: Path, shardlift: Callable[..., tuple[int, Any, str]], fast_home: Path, capsys: pytest.CaptureFixture
 ) -> Callable[..., tuple[int, Any, str]]:
-    """Run a command on a home that has the simulated cluster `books`."""
+    """A function that runs a CLI command in a state directory that contains the simulated cluster `books`."""
     shutil.copytree(home_of_books, fast_home, dirs_exist_ok=True)
     capsys.readouterr()
     return shardlift
@@ -189,7 +196,7 @@ def books(
 
 @pytest.fixture
 async def lab(fast_home: Path, request: pytest.FixtureRequest) -> AsyncIterator[Lab]:
-    """A simulated cluster behind a real service. `@pytest.mark.lab(...)` has the arguments of `open_lab`."""
+    """A simulated cluster managed by a real service. `@pytest.mark.lab(...)` passes arguments to `open_lab`."""
     from tests.support.clusters.worlds import open_lab
 
     marker = request.node.get_closest_marker("lab")
@@ -199,7 +206,10 @@ async def lab(fast_home: Path, request: pytest.FixtureRequest) -> AsyncIterator[
 
 @pytest_asyncio.fixture(scope="session", loop_scope="session")
 async def api() -> AsyncIterator[ApiClient]:
-    """The API that many tests share. They run in its event loop: `pytest.mark.asyncio(loop_scope="session")`."""
+    """An API client that is shared by the whole test session.
+
+    Tests must run in its event loop: `pytest.mark.asyncio(loop_scope="session")`.
+    """
     from shardlift.emulator.homes import temporary_home
     from shardlift.system.clock import SystemClock
     from tests.support.api.api_client import open_api
@@ -212,7 +222,7 @@ async def api() -> AsyncIterator[ApiClient]:
 
 @pytest_asyncio.fixture(loop_scope="session")
 async def world(api: ApiClient) -> World:
-    """A new project with a cluster of its own."""
+    """A new project with its own cluster."""
     from tests.support.api.api_world import make_world
 
     return await make_world(api)

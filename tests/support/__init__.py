@@ -1,1 +1,1 @@
-"""What tests share. Fixtures are in `conftest.py`."""
+"""Shared test helpers. Fixtures are in `conftest.py`."""

@@ -1,4 +1,4 @@
-"""Measures the cost of code in function calls, which do not depend on the machine or its load."""
+"""Function call counting: a measure of cost that does not depend on the machine or its load."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from contextlib import contextmanager
 
 @contextmanager
 def counted() -> Iterator[list[int]]:
-    """Count the calls of functions in this thread, also of those in C."""
+    """Count the function calls in the current thread, including calls to C functions."""
     calls, before = [0], sys.getprofile()
 
     def count(_frame: object, event: str, _argument: object) -> None:

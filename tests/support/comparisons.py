@@ -15,7 +15,7 @@ DOCUMENT = Query(Origin.MADE, ("shop",), {"sent": "05 Dez 2020"}, ("_doc", "k7")
 
 
 def hits(*found, total=None, relation="eq", **more) -> Reply:
-    """`found`: id and score of each hit, and perhaps its sort values."""
+    """Return a search response. Each positional argument is a hit's ID, score and optional sort values."""
     listed = [
         {"_index": "shop", "_id": one, "_score": score} | ({"sort": rest} if rest else {})
         for one, score, *rest in found

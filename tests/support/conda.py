@@ -1,4 +1,4 @@
-"""Installs programs from conda-forge."""
+"""Package installation from conda-forge."""
 
 from __future__ import annotations
 

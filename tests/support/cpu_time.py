@@ -47,7 +47,7 @@ def _threads(pid: int) -> list[Path]:
 
 
 class Recorder:
-    """Measures in the process that runs the test, and sends the result to the main process in the test's report."""
+    """A plugin that measures CPU time in the test's process and sends it to the main process in the test report."""
 
     def __init__(self, count: int, path: Path | None) -> None:
         self.count = count

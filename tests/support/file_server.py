@@ -1,4 +1,4 @@
-"""A web server for files."""
+"""A static file server for tests."""
 
 from __future__ import annotations
 
@@ -10,7 +10,10 @@ from shardlift.system.tls import TlsFiles, server_context
 
 
 class FileServer:
-    """Serves a folder over HTTP, or HTTPS with a certificate. `asked` has all requests; it refuses the first `busy`."""
+    """A server for a directory, over HTTP or, with a certificate, over HTTPS.
+
+    `asked` records the request paths. The first `busy` requests are rejected with status 429.
+    """
 
     def __init__(self, folder: Path, tls: TlsFiles | None = None, busy: int = 0) -> None:
         served = self

@@ -1,4 +1,4 @@
-"""Work in a process of its own, which a test may kill. The process starts at once, because it imports nothing."""
+"""Helpers that run a coroutine in a forked process, which a test can kill. Forking avoids the cost of imports."""
 
 from __future__ import annotations
 
@@ -9,18 +9,18 @@ from typing import Any
 
 
 def fork(work: Callable[[], Coroutine[Any, Any, object]]) -> int:
-    """Start the work in a new process, and return its pid. `exit_code` must follow."""
+    """Run the coroutine in a forked process and return its PID. The caller must reap it with `exit_code`."""
     pid = os.fork()
     if pid:
         return pid
     try:
         asyncio.run(work())  # type: ignore[arg-type]
         os._exit(0)
-    except BaseException as error:  # noqa: BLE001  (the child of a test must never come back into it)
+    except BaseException as error:  # noqa: BLE001  (the child must never return into the test)
         os.write(2, repr(error).encode())
         os._exit(1)
 
 
 def exit_code(pid: int) -> int:
-    """Wait for the end of the process. Return its exit code, or the negative number of the signal that killed it."""
+    """Wait for the process to exit. Return its exit code, or the negated number of the signal that killed it."""
     return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])

@@ -6,5 +6,5 @@ ATTACK = "a\x1b[2J\x1b]0;owned\x07\x9b31m\r\nerror: forged\u202egnp\u2066 \u2028
 
 
 def harmless(text: str) -> bool:
-    """Whether a terminal only draws it."""
+    """Return whether the text contains only printable characters and newlines."""
     return all(character.isprintable() or character == "\n" for character in text)

@@ -1,8 +1,10 @@
-"""What tests need beyond .venv, how to see whether it is here, and the command that brings it.
+"""Test prerequisites outside .venv, with a check and an installation command for each.
 
-A test, a fixture or a helper calls `needs.chromium()`, which returns the program. `pytest.mark.needs("root", "git")`
-does the same for a test or a module. If it is missing, the test is skipped. With CI=true in the environment, it fails.
-`python -m tests.support.needs git chromium` prints the Debian packages that are missing, for tools/programs.
+A test, fixture or helper calls `needs.chromium()`, which returns the program's path. `pytest.mark.needs("root", "git")`
+runs the same check for a test or a module. If a prerequisite is missing, the test is skipped, or fails if the
+environment has CI=true.
+
+`python -m tests.support.needs git chromium` prints the missing Debian packages, for tools/programs.
 """
 
 from __future__ import annotations
@@ -24,13 +26,13 @@ import pytest
 if TYPE_CHECKING:
     from shardlift.hosts.local.jvm import Jvm
 
-# Debian keeps the programs of servers out of an ordinary user's PATH.
+# Debian installs server programs outside an ordinary user's PATH.
 _PATH = f"{os.environ.get('PATH', os.defpath)}:/usr/sbin:/sbin:/usr/local/go/bin"
 _INSTALL = "sudo apt-get install --no-install-recommends"
 
 
 def _missing(name: str, command: str) -> None:
-    """Skip the present test, or fail it if CI=true."""
+    """Skip the current test, or fail it if CI=true."""
     __tracebackhide__ = True
     reason = f"needs {name}: {command}"
     if os.environ.get("CI") == "true":
@@ -40,7 +42,7 @@ def _missing(name: str, command: str) -> None:
 
 @dataclass(frozen=True)
 class Program:
-    """A program or library. `find` returns its path, or None."""
+    """A program or library that some tests require. `find` returns its path, or None if it is missing."""
 
     name: str
     packages: str
@@ -59,7 +61,7 @@ def _on_path(*names: str) -> Callable[[], str | None]:
 
 
 def _find_postgresql() -> str | None:
-    """Return the newest server. Debian keeps it out of every PATH."""
+    """Return the path of the newest PostgreSQL server. Debian does not install it on the PATH."""
     found = Path("/usr/lib/postgresql").glob("*/bin/postgres")
     newest = max(found, key=lambda path: float(path.parent.parent.name), default=None)
     return _on_path("postgres")() if newest is None else str(newest)
@@ -86,14 +88,14 @@ _browser = Program("Chromium", "chromium fonts-dejavu-core", _on_path("chromium"
 
 
 def chromium() -> str:
-    """Return the browser, which Playwright's driver steers."""
+    """Return the path of the browser that Playwright controls."""
     __tracebackhide__ = True
     libatomic()
     return _browser()
 
 
 def micromamba() -> str:
-    """Return the installer for conda-forge, which has the modules of OpenSearch and complete JDKs."""
+    """Return the path of micromamba, which installs OpenSearch modules and full JDKs from conda-forge."""
     __tracebackhide__ = True
     if (found := _on_path("micromamba")()) is None:
         _missing("micromamba", "install it from its releases, into a directory of PATH")
@@ -127,7 +129,7 @@ def mount_namespace() -> tuple[str, ...]:
 
 
 def java(reference: str) -> Jvm:
-    """Return a Java for this image. The environment brings Java 21 without the modules for development."""
+    """Return a JVM that can run the image. The virtual environment provides Java 21 without development modules."""
     __tracebackhide__ = True
     from shardlift.config.settings import load_settings  # noqa: PLC0415
     from shardlift.errors import DriverError  # noqa: PLC0415  (most runs need none of this)
@@ -157,7 +159,7 @@ _PROGRAMS = {
 }
 
 
-# ---- for pytest, which loads this module as a plugin -----------------------------------------------------------------
+# ---- pytest plugin hooks ----
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -174,9 +176,9 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
                 need()
 
 
-@pytest.hookimpl(wrapper=True, tryfirst=True)  # below all that pytest itself writes
+@pytest.hookimpl(wrapper=True, tryfirst=True)  # print after pytest's own summary
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> Iterator[None]:
-    """List what was missing, with the number of tests and the command that brings it."""
+    """List the missing prerequisites, each with the number of skipped tests and its installation command."""
     yield
     reasons = (str(report.longrepr[2]) for report in terminalreporter.stats.get("skipped", ()))
     counts = Counter(reason.removeprefix("Skipped: ") for reason in reasons)

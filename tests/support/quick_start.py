@@ -1,4 +1,4 @@
-"""Runs `shardlift` as forks of one process that has imported it. The imports take most of the time of a command."""
+"""Helpers that run `shardlift` from a fork server, because imports dominate the run time of a command."""
 
 from __future__ import annotations
 
@@ -36,9 +36,9 @@ FORKS.set_forkserver_preload(
 
 
 class Shardlift:
-    """A command in a process of its own, with the methods of `subprocess.Popen`. `output` gets all that it prints.
+    """A CLI command in a separate process, with an interface like `subprocess.Popen`.
 
-    `settings` are added to the environment.
+    The process writes to the file `output`. `settings` are added to its environment.
     """
 
     def __init__(
@@ -76,7 +76,7 @@ class Shardlift:
             os.kill(self.pid, number)
 
     def says(self, words: str) -> None:
-        """Wait until the messages have these words."""
+        """Wait until the given text appears on the process's stderr."""
         end_s = time.monotonic() + _TIMEOUT_S
         while words not in (said := self.errors.read_text() if self.errors.exists() else ""):
             assert self.poll() is None, f"it ended without {words!r}:\n{said}"
@@ -89,7 +89,7 @@ class Shardlift:
 
 @contextmanager
 def started(*words: str) -> Iterator[Shardlift]:
-    """The command in a process of its own, which ends with the block."""
+    """Start a CLI command in a separate process, and kill it when the context exits."""
     with tempfile.TemporaryDirectory() as folder:
         output = Path(folder) / "output"
         process = Shardlift(
@@ -103,7 +103,7 @@ def started(*words: str) -> Iterator[Shardlift]:
 
 
 def command(home: Path, *words: str) -> str:
-    """Run `shardlift` with this home, and return its standard output."""
+    """Run `shardlift` with the given state directory and return its stdout."""
     with tempfile.TemporaryDirectory() as folder:
         output, errors = Path(folder) / "output", Path(folder) / "errors"
         assert Shardlift(home, *words, output=output, errors=errors).wait(_TIMEOUT_S) == 0, errors.read_text()
@@ -111,7 +111,7 @@ def command(home: Path, *words: str) -> str:
 
 
 def _run(environment: Mapping[str, str], words: tuple[str, ...], output: Path, errors: Path, network: Path) -> None:
-    from shardlift.cli.main import main  # noqa: PLC0415  (the fork has it, and the tests need not import it)
+    from shardlift.cli.main import main  # noqa: PLC0415  (preloaded by the fork server; the tests do not need it)
 
     _join_network(network)
     os.environ.clear()
@@ -125,7 +125,10 @@ def _run(environment: Mapping[str, str], words: tuple[str, ...], output: Path, e
 
 
 def _join_network(network: Path) -> None:
-    """The fork server stays in the network namespace of the first command, and each rack of hosts has its own."""
+    """Join the caller's network namespace.
+
+    The fork server stays in the namespace of the first command, but each rack of test hosts has its own.
+    """
     with suppress(FileNotFoundError):  # not Linux, or the caller's thread has ended
         if network.readlink() != Path("/proc/self/ns/net").readlink():
             with network.open() as namespace:

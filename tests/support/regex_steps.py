@@ -1,6 +1,7 @@
-"""Counts the steps of a regular expression, which Python cannot do, and finds texts on which they grow too fast.
+"""A step counter for regular expressions, which finds inputs that cause excessive backtracking.
 
-The matcher here backtracks as Python's does. Python itself parses the pattern, and decides about single characters.
+Python cannot count steps, so this module has its own matcher that backtracks in the same way. Python still parses the
+pattern and matches single characters.
 """
 
 from __future__ import annotations
@@ -16,8 +17,8 @@ Node = tuple[Any, Any]
 _CHARACTERS = " \ta1.,-/_:A=\n\"'\\*[(é!"
 _REPEATS = {"MAX_REPEAT", "MIN_REPEAT"}
 _ONE_CHARACTER = {"LITERAL", "NOT_LITERAL", "IN", "ANY"}
-_MANY = 300  # a repeat with a lower limit than this costs a constant number of steps
-_STEPS_MAX = 1000  # for each repeated part
+_MANY = 300  # a repeat whose maximum is below this counts as constant cost
+_STEPS_MAX = 1000  # per repetition
 _COUNTS = (8, 150)
 _SAMPLES = 4
 
@@ -27,7 +28,7 @@ class _TooManyError(Exception):
 
 
 class Matcher:
-    """One pattern, used with one method such as `fullmatch` or `sub`."""
+    """A backtracking matcher that counts the steps of one pattern with one method, such as `fullmatch` or `sub`."""
 
     def __init__(self, pattern: re.Pattern[Any], method: str) -> None:
         source = pattern.pattern.decode("latin-1") if isinstance(pattern.pattern, bytes) else pattern.pattern
@@ -37,18 +38,18 @@ class Matcher:
         self._single: Callable[[Any, Any], re.Pattern[str]] = cache(self._compiled)
 
     def costly_text(self) -> str | None:
-        """Return a text that needs more than three times the steps if its middle part doubles, or None."""
+        """Describe an input whose step count more than triples when its repeated part doubles, or return None."""
         chance = random.Random(self._real.pattern)
         tries = {one for _ in range(_SAMPLES) for one in self._pumps(self._tree, "", chance)}
         for begin, part in sorted(tries):
             for end in ("\0", "\n\0"):
-                # Short texts are quick to try. Only long ones tell a limit such as {0,64} from none.
+                # Short inputs are fast to try, but only long ones distinguish a bound such as {0,64} from no bound.
                 if all(self._grows(begin, part, end, count) for count in _COUNTS):
                     return f"{begin!r} + {part!r} * n + {end!r}"
         return None
 
     def steps(self, text: str, limit: int) -> int:
-        """Return how many steps the method needs for this text, at most `limit`."""
+        """Return the number of matching steps for the text, up to `limit`."""
         self._steps, self._limit, self._text, begin = 0, limit, text, 0
         try:
             while begin <= len(text):
@@ -77,14 +78,14 @@ class Matcher:
         return self._single(kind, tuple(value) if kind.name == "IN" else value)
 
     def _ends(self, nodes: Sequence[Node], at: int) -> Iterator[int]:
-        """Yield where these nodes can end if they begin here, in the order in which Python tries it."""
+        """Yield each position at which a match of the nodes from `at` can end, in Python's backtracking order."""
         if not nodes:
             yield at
             return
         for end in self._ends_of(*nodes[0], at):
             yield from self._ends(nodes[1:], end)
 
-    def _ends_of(self, kind: Any, value: Any, at: int) -> Iterator[int]:  # noqa: C901  (a branch for each kind)
+    def _ends_of(self, kind: Any, value: Any, at: int) -> Iterator[int]:  # noqa: C901  (one branch per kind)
         self._steps += 1
         if self._steps >= self._limit:
             raise _TooManyError
@@ -100,7 +101,7 @@ class Matcher:
         elif kind.name == "GROUPREF":
             if self._text.startswith(self._groups[value], at):
                 yield at + len(self._groups[value])
-        elif kind.name.startswith("ASSERT") and value[0] > 0:  # it looks ahead
+        elif kind.name.startswith("ASSERT") and value[0] > 0:  # lookahead
             if (next(self._ends(value[1].data, at), None) is not None) == (kind.name == "ASSERT"):
                 yield at
         else:
@@ -109,7 +110,10 @@ class Matcher:
                 yield found.end()
 
     def _repeated(self, value: Any, at: int, *, greedy: bool) -> Iterator[int]:
-        """This has a stack of its own, because that of Python is too small for a long text."""
+        """Yield the end positions of a repeat.
+
+        Uses an explicit stack, because long inputs exceed the recursion limit.
+        """
         least, most, body = value
         stack: list[tuple[int, Iterator[int]]] = []
         new: int | None = at
@@ -126,7 +130,7 @@ class Matcher:
                     yield end
 
     def _pumps(self, nodes: Any, begin: str, chance: random.Random) -> Iterator[tuple[str, str]]:
-        """Yield, for each repeat without a limit, a text that leads there and a part that keeps it busy."""
+        """For each unbounded repeat, yield a prefix that reaches it and a fragment that it matches repeatedly."""
         for kind, value in nodes:
             for inner in _inner(kind, value):
                 if kind.name in _REPEATS and value[1] > _MANY:
@@ -137,7 +141,7 @@ class Matcher:
             begin += self._sample([(kind, value)], chance)
 
     def _sample(self, nodes: Any, chance: random.Random) -> str:
-        """Return a text that these nodes are likely to match."""
+        """Return a random string that the given pattern nodes are likely to match."""
         text = ""
         for kind, value in nodes:
             if kind.name == "LITERAL":

@@ -1,4 +1,4 @@
-"""Which settings real releases know, as `tools/engine_settings.py` has recorded it."""
+"""The settings that real releases support, as recorded by `tools/engine_settings.py`."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from shardlift.model import EngineKind, Version
 _RECORDED = json.loads((Path(__file__).parents[1] / "data" / "settings.json").read_text("utf-8"))
 _FORK = Version(7, 10, 2)
 
-# By release, in the order of upgrades: what a node lists although its file does not have it.
+# For each release, in upgrade order: the settings that a node reports although its configuration file lacks them.
 ADDS: dict[str, list[str]] = _RECORDED["adds"]
 
 
@@ -25,12 +25,12 @@ def _of(reference: str, part: str) -> set[str]:
 
 
 def known(reference: str) -> set[str]:
-    """Return what a node accepts, and what X-Pack declares for the modules that the node lacked."""
+    """Return the settings that a release accepts, including those of X-Pack modules that the recorded node lacked."""
     return _of(reference, "knows") | _of(reference, "declares")
 
 
 def gone(reference: str) -> set[str]:
-    """Return the settings of earlier releases that this one does not know."""
+    """Return the settings of earlier releases that the given release no longer supports."""
     engine, version = release(reference)
 
     def precedes(other: tuple[EngineKind, Version]) -> bool:

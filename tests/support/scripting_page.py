@@ -1,4 +1,4 @@
-"""The examples of docs/scripting.md, ready to run."""
+"""Runnable examples extracted from docs/scripting.md."""
 
 from __future__ import annotations
 
@@ -37,11 +37,11 @@ def list_units() -> dict[str, str]:
 
 
 def run_script(script: str, home: Path, directory: Path) -> str:
-    """Run a script that must succeed, without a terminal. Return its output."""
+    """Run a script without a terminal, assert that it succeeded, and return its output."""
     environment = os.environ | {
         "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
         "SHARDLIFT_HOME": str(home),
-        "SHARDLIFT_CLUSTER_LEASE_S": "60",  # a busy machine stops processes for seconds
+        "SHARDLIFT_CLUSTER_LEASE_S": "60",  # processes can stall for seconds on a busy machine
         "ANSIBLE_HOME": str(directory / "ansible"),
         "ANSIBLE_REMOTE_TMP": str(directory / "ansible"),
         "LC_ALL": "C.UTF-8",

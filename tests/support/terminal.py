@@ -1,4 +1,4 @@
-"""Runs `shardlift` in a pseudo-terminal, and reads what a person would see there."""
+"""Helpers that run `shardlift` in a pseudo-terminal and capture the screen as a user would see it."""
 
 from __future__ import annotations
 
@@ -26,18 +26,18 @@ _SILENCE_S = 120
 
 
 def too_wide(screen: str, columns: int) -> list[str]:
-    """Return the lines that are wider than the terminal, unless they are one command or one word to copy."""
+    """Return the lines that are wider than the terminal, except single commands or words that users would copy."""
     lines = Text.from_ansi(screen).plain.splitlines()
     return [line for line in lines if cell_len(line) > columns and not _TO_COPY.fullmatch(line)]
 
 
 def logged(output: str) -> list[str]:
-    """Return the lines of a log, without their times."""
+    """Return the log messages in the output, without their timestamps."""
     return re.findall(r"^\d\d:\d\d:\d\d (.*)", output, re.MULTILINE)
 
 
 def screens(received: bytes) -> list[str]:
-    """Return the screen before each redrawing, and at the end, with the escapes for its colours."""
+    """Return the screen contents before each redraw and at the end, including color escape sequences."""
     output = _CURSOR.sub("", received.decode("utf-8", "replace")).replace("\r\n", "\n")
     lines, found = [""], []
     for at, part in enumerate(parts := _REDRAWN.split(output)):
@@ -50,7 +50,7 @@ def screens(received: bytes) -> list[str]:
 
 
 class Terminal:
-    """One running command."""
+    """A command that is running in a pseudo-terminal."""
 
     def __init__(self, process: subprocess.Popen[bytes], side: int) -> None:
         self.process = process
@@ -67,7 +67,7 @@ class Terminal:
         return bool(data)
 
     def until(self, pattern: str) -> str:
-        """Return the first screen that matches."""
+        """Wait until a screen matches the pattern, and return the first one that does."""
         while not (found := [one.plain for one in self.frames if re.search(pattern, one.plain, re.DOTALL)]):
             assert self.read(), f"the command has ended without {pattern!r}:\n{self.screen}"
         return found[0]
@@ -83,13 +83,13 @@ class Terminal:
 
     @property
     def echoes(self) -> bool:
-        """Whether the terminal shows what people type, and reads whole lines, as a shell expects it."""
+        """Whether the terminal has echo and line buffering enabled, as a shell expects."""
         usual = termios.ECHO | termios.ICANON
         return bool(termios.tcgetattr(self._side)[3] & usual == usual)
 
     @property
     def frames(self) -> list[Text]:
-        """The screen before each redrawing, and now, with its colours."""
+        """The screen before each redraw and the current screen, with colors."""
         return [Text.from_ansi(one) for one in screens(self.received)]
 
     @property
@@ -101,7 +101,7 @@ class Terminal:
 def terminal(
     words: Sequence[str], home: Path, *, columns: int = 80, rows: int = 24, env: Mapping[str, str] | None = None
 ) -> Iterator[Terminal]:
-    """Start the command. It ends with the block. Typing `\\x03` is Ctrl-C."""
+    r"""Start a command in a pseudo-terminal, and kill it on exit. To press Ctrl-C, send `\x03`."""
     ours, theirs = pty.openpty()
     fcntl.ioctl(theirs, termios.TIOCSWINSZ, struct.pack("HHHH", rows, columns, 0, 0))
     usual = {name: value for name, value in os.environ.items() if name not in {"COLUMNS", "LINES", "NO_COLOR"}}

@@ -1,4 +1,4 @@
-"""A small web server that gets what Shardlift sends."""
+"""A small HTTP server that receives Shardlift's webhooks."""
 
 from __future__ import annotations
 
@@ -10,7 +10,10 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 
 class Receiver(BaseHTTPRequestHandler):
-    """Answers with the next of `answers`, then with 200. Keeps the bodies that it accepts, and their signatures."""
+    """A handler that records the body and signature of each request that it accepts.
+
+    It responds with the status codes in `answers` in order, and then with 200.
+    """
 
     answers: list[int]
     got: list[tuple[bytes, str]]
@@ -24,12 +27,12 @@ class Receiver(BaseHTTPRequestHandler):
         self.end_headers()
 
     def log_message(self, *_: object) -> None:
-        """Print nothing."""
+        """Suppress request logging."""
 
 
 @contextmanager
 def running(server: socketserver.BaseServer) -> Iterator[None]:
-    """Run any server in a thread until the end of the block."""
+    """Run a server in a background thread until the context exits."""
     threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
     try:
         yield
@@ -40,7 +43,7 @@ def running(server: socketserver.BaseServer) -> Iterator[None]:
 
 @contextmanager
 def receiving(*answers: int) -> Iterator[str]:
-    """Run the receiver, and yield its URL."""
+    """Start the webhook receiver and yield its URL."""
     Receiver.answers, Receiver.got = list(answers), []
     server = ThreadingHTTPServer(("127.0.0.1", 0), Receiver)
     with running(server):

@@ -13,14 +13,15 @@ import pytest
 
 from tests.support.clusters.rest_cluster import QuietServer
 
-# Node names may have any form.
+# Node names can contain any characters.
 NAMES = ("data 1", "données-2", "data-3")
 
 
 class FakeCluster:
-    """Nodes that answer what an adoption asks. `silent`: those whose own URL leads to another node.
+    """Fake nodes that respond to the requests that Shardlift sends when it adopts a cluster.
 
-    `rack`: the attribute over which the engine spreads copies.
+    `silent`: the nodes whose URL reaches a different node.
+    `rack`: the name of the allocation awareness attribute.
     """
 
     def __init__(
@@ -45,7 +46,7 @@ class FakeCluster:
         return f"http://{self.addresses[NAMES[0]]}"
 
     def rename(self, name: str, new: str) -> None:
-        """Let a node report another name. It keeps its ID."""
+        """Change the name that a node reports, without changing its ID."""
         self._names[name] = new
 
     def answer(self, name: str, path: str) -> object:
@@ -119,7 +120,7 @@ class FakeCluster:
             do_POST = do_PUT = do_GET  # noqa: N815
 
             def log_message(self, *_: object) -> None:
-                """Keep stderr clean."""
+                """Suppress request logging."""
 
         return Handler
 

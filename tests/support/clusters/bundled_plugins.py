@@ -1,4 +1,4 @@
-"""What the plugins of the OpenSearch 2.19 distribution create by themselves, according to their source code."""
+"""Settings, indices and templates that OpenSearch 2.19's bundled plugins create, according to their source code."""
 
 PLUGINS = (
     "query-insights",
@@ -7,17 +7,17 @@ PLUGINS = (
         for name in """alerting anomaly-detection asynchronous-search cross-cluster-replication custom-codecs
         flow-framework geospatial index-management job-scheduler knn ltr ml neural-search notifications
         notifications-core observability performance-analyzer reports-scheduler security security-analytics skills sql
-        system-templates""".split()  # noqa: SIM905 - 23 lines otherwise
+        system-templates""".split()  # noqa: SIM905 - a list would take 23 lines
     ),
 )
-# ISM stores the first a minute after each election, and again a minute after its removal.
+# ISM writes this setting one minute after each master election, and again one minute after it is removed.
 TEMPLATE_MIGRATION = "plugins.index_state_management.template_migration.control"
 CLUSTER_SETTINGS = {
     TEMPLATE_MIGRATION: "-1",
     "plugins.index_state_management.metadata_migration.status": "1",
     "knn.circuit_breaker.triggered": "false",
 }
-# k-NN and the security plugin add these without a line in opensearch.yml.
+# The k-NN and security plugins add these settings, although opensearch.yml does not contain them.
 NODE_SETTINGS = {
     "index.store.hybrid.mmap.extensions": "nvd,dvd,tim,tip,dim,kdd,kdi,cfs,doc,vec,vex",
     "transport.type": "org.opensearch.security.ssl.http.netty.SecuritySSLNettyTransport",

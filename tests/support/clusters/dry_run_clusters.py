@@ -1,4 +1,4 @@
-"""Clusters for tests of the dry run, and a simple judge of its moves that shares no code with the dry run."""
+"""Sample clusters for dry run tests, and an independent validator for the planned shard moves."""
 
 from __future__ import annotations
 
@@ -15,9 +15,9 @@ AWARE = {"cluster.routing.allocation.awareness.attributes": "zone"}
 
 
 def many(names: list[str], zones: int) -> tuple[tuple[Node, ...], tuple[NodeSeen, ...]]:
-    """Return the nodes as Shardlift and as the cluster sees them, spread over `zones` zones.
+    """Return node records and the matching observed nodes, distributed across `zones` zones.
 
-    Each disk has 1,000 bytes, of which a tenth is used.
+    Each disk has a capacity of 1,000 bytes and is 10% full.
     """
     nodes = tuple(
         Node(
@@ -41,7 +41,7 @@ def many(names: list[str], zones: int) -> tuple[tuple[Node, ...], tuple[NodeSeen
 
 
 def large_cluster(*, nodes: int, copies: int, kind: str, strategy: Strategy = Strategy.DRAIN) -> RuleInput:
-    """Return a cluster whose indices have five shards and one replica, on neighbouring nodes."""
+    """Return the rule input for a cluster whose indices have five shards and one replica, on adjacent nodes."""
     names = [f"node-{at:03}" for at in range(nodes)]
     known, members = many(names, 3)
     members = tuple(replace(one, disk_total_bytes=10_000, disk_available_bytes=9_000) for one in members)
@@ -71,10 +71,10 @@ def large_cluster(*, nodes: int, copies: int, kind: str, strategy: Strategy = St
 
 
 class Naive:
-    """Judges each move by the settings alone. `wrong` has the illegal moves, with reasons.
+    """A simple validator that checks each shard move against the allocation settings.
 
-    It sees only moves. If a node still holds copies when the next node's turn comes, it cannot know what happened to
-    them. Then it stops judging (`ended`).
+    `wrong` collects the illegal moves and the reasons. The validator only sees moves. If a node still holds shard
+    copies when the next node's evacuation starts, their location is unknown, so it sets `ended` and stops validating.
     """
 
     def __init__(self, rule_input: RuleInput, plan: Plan) -> None:
@@ -114,7 +114,7 @@ class Naive:
             self.of_index[move.index, name] += sign
 
     def objection(self, move: Move) -> str:
-        """Return why the move is illegal now, or an empty string."""
+        """Return the reasons why the move is currently illegal, or an empty string if it is allowed."""
         group = self.where[move.index, move.shard]
         settings, target = self.indices[move.index].settings, self.members[move.target]
         limit, total = settings.get(f"{ROUTING}total_shards_per_node"), target.disk_total_bytes

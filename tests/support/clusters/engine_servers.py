@@ -1,4 +1,4 @@
-"""Fake nodes as tiny HTTP servers that answer, reset the connection or hang."""
+"""Minimal HTTP servers that act as nodes and can respond, reset the connection or hang."""
 
 from __future__ import annotations
 
@@ -21,7 +21,11 @@ class Asked:
 
 @dataclass(frozen=True)
 class Reply:
-    """An answer with `status` and a JSON `body`. `reset`: close the connection instead. `hang`: never answer."""
+    """An HTTP response with a status code and a JSON body.
+
+    `reset`: close the connection instead of responding.
+    `hang`: never respond.
+    """
 
     status: int = 200
     body: object = field(default_factory=dict)
@@ -39,9 +43,10 @@ NO_MASTER = Reply(503, {"error": {"type": "master_not_discovered_exception", "re
 
 @dataclass
 class FakeNode:
-    """A fake node. `answer` returns the reply to each request. `asked` has all requests.
+    """A fake node that records its HTTP requests and returns scripted responses.
 
-    If it has a `cluster_uuid`, it says so itself; `named` counts how often.
+    `answer` returns the response to each request, and `asked` records the requests. If `cluster_uuid` is set, the node
+    handles requests for the UUID itself and counts them in `named`.
     """
 
     answer: Callable[[Asked], Reply]
@@ -63,7 +68,7 @@ class FakeNode:
                     writer.transport.abort()
                     return
                 if reply.hang:
-                    await reader.read()  # until the client gives up
+                    await reader.read()  # until the client disconnects
                     return
                 body = reply.raw if reply.raw is not None else json.dumps(reply.body).encode()
                 head = f"HTTP/1.1 {reply.status} X\r\ncontent-type: {reply.kind}\r\ncontent-length: {len(body)}"
@@ -96,14 +101,14 @@ def always(reply: Reply) -> Callable[[Asked], Reply]:
 
 
 def in_turn(*replies: Reply) -> Callable[[Asked], Reply]:
-    """Return a function that gives each reply once, and then always the last one."""
+    """Return a handler that returns the responses in order and then repeats the last one."""
     left = list(replies)
     return lambda _asked: left.pop(0) if len(left) > 1 else left[0]
 
 
 @asynccontextmanager
 async def listening(*nodes: FakeNode, tls: SSLContext | None = None) -> AsyncIterator[dict[str, str]]:
-    """Run the nodes, and yield their URLs by name: `n1` and so on."""
+    """Start a server for each node and yield their URLs, keyed by node name (`n1`, `n2`, ...)."""
     servers = []
     for node in nodes:
         server = await asyncio.start_server(node.handle, "127.0.0.1", 0, ssl=tls)
@@ -117,7 +122,7 @@ async def listening(*nodes: FakeNode, tls: SSLContext | None = None) -> AsyncIte
 
 
 async def unused_url() -> str:
-    """Return a URL at which no server listens."""
+    """Return a local URL on which no server is listening."""
     server = await asyncio.start_server(lambda _reader, writer: writer.close(), "127.0.0.1", 0)
     port = server.sockets[0].getsockname()[1]
     server.close()

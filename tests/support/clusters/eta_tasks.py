@@ -1,4 +1,4 @@
-"""Tasks whose sub-steps took known times, for tests of the ETA."""
+"""Sample tasks with known sub-step durations, for ETA tests."""
 
 from __future__ import annotations
 
@@ -18,9 +18,9 @@ NODE_S = 60.0 * ORDERS
 
 
 def task_after(done: int, took_s: Sequence[float] = MINUTES, tries: Sequence[int] = (1,) * NODES * ORDERS) -> Task:
-    """Return the task after its first `done` sub-steps. The next one has just begun.
+    """Return a task that has completed its first `done` sub-steps and has just started the next one.
 
-    `took_s` and `tries`: the seconds and the attempts of each sub-step.
+    `took_s` and `tries` give the duration in seconds and the number of attempts of each sub-step.
     """
     rows, at = [], START
     for place, row in enumerate(TASK.steps):
@@ -35,14 +35,14 @@ def task_after(done: int, took_s: Sequence[float] = MINUTES, tries: Sequence[int
 
 
 def with_row(task: Task, place: int, **changes: object) -> Task:
-    """Return the task with a changed row of a sub-step."""
+    """Return a copy of the task with the given changes applied to one sub-step."""
     rows = list(task.steps)
     rows[place] = replace(rows[place], **changes)  # type: ignore[arg-type]
     return replace(task, steps=tuple(rows))
 
 
 def evacuated(done: int, evidence: dict[str, int], **plan: object) -> Task:
-    """Return the task after `done` sub-steps of a minute each. Each finished evacuation has this evidence."""
+    """Return a task that has completed `done` one-minute sub-steps, with `evidence` on each finished evacuation."""
     task = task_after(done)
     for place in range(0, done, ORDERS):
         task = with_row(task, place, evidence=evidence)
@@ -50,19 +50,19 @@ def evacuated(done: int, evidence: dict[str, int], **plan: object) -> Task:
 
 
 def now_of(task: Task) -> datetime:
-    """Return the moment of the task's last entry."""
+    """Return the latest timestamp in the task's journal."""
     return max((row.end or row.begin for row in task.steps if row.begin), default=START)
 
 
 def eta_s(task: Task, spent_s: float = 0) -> float:
-    """Return the ETA in seconds, `spent_s` after the task's last entry."""
+    """Return the ETA in seconds, as of `spent_s` seconds after the task's last journal entry."""
     found = eta(task, now_of(task) + timedelta(seconds=spent_s))
     assert found is not None
     return found.left_s
 
 
 def error_at(task: Task, at: datetime) -> float:
-    """Return how wrong the ETA was at that moment of a finished task, as a share of the true time."""
+    """Return the error of a finished task's ETA at the given time, as a fraction of the actual time remaining."""
     assert task.ended_at is not None
     found = eta(task_at(task, at), at)
     assert found is not None
@@ -71,7 +71,7 @@ def error_at(task: Task, at: datetime) -> float:
 
 
 def task_at(task: Task, at: datetime) -> Task:
-    """Return a finished task as a reader saw it at that moment."""
+    """Return the state that a finished task had at the given time."""
 
     def before(row: StepRow) -> StepRow:
         if row.end is not None and row.end <= at:
@@ -84,7 +84,7 @@ def task_at(task: Task, at: datetime) -> Task:
 
 
 def quarter(task: Task) -> datetime:
-    """Return the moment at which a quarter of the task's time had passed."""
+    """Return the time at which a quarter of the task's duration had elapsed."""
     assert task.status is TaskStatus.SUCCESS, task.fail_message
     assert task.ended_at is not None
     return task.created_at + (task.ended_at - task.created_at) / 4

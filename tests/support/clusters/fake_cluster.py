@@ -1,4 +1,4 @@
-"""A tiny cluster with a few calls of the engine's REST API. It can lose or change documents."""
+"""A fake cluster that implements a few REST endpoints and can lose or corrupt documents."""
 
 from __future__ import annotations
 
@@ -12,11 +12,14 @@ from urllib.parse import parse_qs, urlsplit
 
 @dataclass
 class Faults:
-    """What goes wrong, for every nth write or on the nodes with these numbers.
+    """Faults to inject, either on every nth write or on the nodes with the given numbers.
 
-    `lose_every`: the cluster acknowledges the document, but does not keep it. `double_every`: it keeps two copies.
-    `alter_every`: it changes the document. `refuse_writes`: nodes that answer writes with 500. `hang_up`: nodes that
-    close the connection. `apply_then_hang_up`: nodes that keep the document, and then close the connection.
+    `lose_every`: acknowledge the document without storing it.
+    `double_every`: store two copies of the document.
+    `alter_every`: modify the document.
+    `refuse_writes`: nodes that respond to writes with status 500.
+    `hang_up`: nodes that close the connection.
+    `apply_then_hang_up`: nodes that store the document and then close the connection.
     `partial_searches`: nodes whose searches miss a shard.
     """
 
@@ -31,7 +34,10 @@ class Faults:
 
 @dataclass
 class FakeCluster:
-    """A context manager with `nodes` HTTP servers and one store. The write number `enough` sets `reached`."""
+    """A context manager that runs `nodes` HTTP servers with a shared document store.
+
+    The `reached` event is set after `enough` write requests.
+    """
 
     nodes: int = 3
     faults: Faults = field(default_factory=Faults)
@@ -105,12 +111,12 @@ class FakeCluster:
 
 class Handler(BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
-    disable_nagle_algorithm = True  # otherwise each body waits 40 ms for the client
+    disable_nagle_algorithm = True  # otherwise each response body is delayed by 40 ms
     cluster: FakeCluster
     node: int
 
     def log_message(self, *_: object) -> None:
-        """Write no log."""
+        """Suppress request logging."""
 
     def answer(self, status: int, body: object) -> None:
         raw = json.dumps(body).encode()

@@ -8,7 +8,7 @@ from datetime import UTC, datetime, timedelta
 
 
 class FastClock:
-    """Sleeps end `speed` times sooner, and the clock jumps ahead. Everything else takes its real time."""
+    """A clock that shortens sleeps by a factor of `speed` and then skips ahead. Otherwise it runs in real time."""
 
     def __init__(self, speed: float = 1000) -> None:
         self._speed = speed

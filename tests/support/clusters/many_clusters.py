@@ -15,7 +15,7 @@ from tests.support.api.api_world import World, add_cluster, make_world
 
 @asynccontextmanager
 async def many(home: Path, count: int, **settings: int) -> AsyncIterator[tuple[Service, list[World]]]:
-    """Yield a service, and so many clusters of one project."""
+    """Yield a service and `count` clusters that belong to the same project."""
     async with open_api(home, clock=SystemClock(), cluster_lease_s=100_000, **settings) as api:
         first = await make_world(api)
         others = [await add_cluster(api, first.mine, f"films-{at}", "az-a") for at in range(1, count)]

@@ -1,6 +1,6 @@
-"""Planted bugs: mistakes that someone could make in the rules, the sub-steps or the journal. Each has a switch.
+"""Mutations: context managers that inject plausible bugs into the rules, the sub-steps or the journal.
 
-If the trials did not find these bugs, they would prove nothing about the code without them.
+The trials must detect these bugs. Otherwise, passing trials would prove nothing about the unmodified code.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ Switch = Callable[[], AbstractContextManager[object]]
 
 @contextmanager
 def without_rules(*names: str) -> Iterator[None]:
-    """Remove these rules from the node rules."""
+    """Temporarily remove the named rules from the per-node checks."""
     left = tuple(rule for rule in lists.NODE_RULES if rule.id not in names)
     assert len(left) < len(lists.NODE_RULES), "the mutation must change something"
     with patch.object(lists, "NODE_RULES", left):
@@ -39,7 +39,7 @@ def without_rules(*names: str) -> Iterator[None]:
 
 @contextmanager
 def step(order: SubStep, instead: Callable[[StepContext], Awaitable[Outcome]]) -> Iterator[None]:
-    """Replace a sub-step by another function."""
+    """Temporarily replace the implementation of a sub-step."""
     with patch.dict(STEPS, {order: instead}):
         yield
 
@@ -49,7 +49,6 @@ async def nothing(_ctx: StepContext, *_more: object) -> Outcome:
 
 
 def no_copies(_shards: object, _away: object) -> tuple[()]:
-    """Find no last copies."""
     return ()
 
 
@@ -59,7 +58,7 @@ async def no_look(ctx: StepContext) -> float:
 
 @contextmanager
 def no_last_look_and_no_rules() -> Iterator[None]:
-    """Neither the rules nor the shutdown check whether another node is away."""
+    """Disable the checks for other unavailable nodes, both in the rules and in the shutdown sub-step."""
     unseen = without_rules(
         "nodes_present", "unavailable_budget", "cluster_healthy", "last_started_copy", "one_master_at_a_time",
         "master_quorum",
@@ -70,7 +69,7 @@ def no_last_look_and_no_rules() -> Iterator[None]:
 
 @contextmanager
 def last_copy_unguarded() -> Iterator[None]:
-    """Neither the rules nor the shutdown check for the last started copy."""
+    """Disable the checks for a shard's last started copy, both in the rules and in the shutdown sub-step."""
     with (
         without_rules("last_started_copy"),
         patch.object(stop_check, "last_copies", no_copies),
@@ -80,7 +79,7 @@ def last_copy_unguarded() -> Iterator[None]:
 
 
 async def half_a_drain(ctx: StepContext) -> Outcome:
-    """Exclude the node and do not wait for its copies to leave."""
+    """Exclude the node from allocation without waiting for its shard copies to relocate."""
     if not ctx.plan.drained:
         return Outcome("Not needed.")
     member = await evacuation.find_member(ctx)
@@ -90,7 +89,7 @@ async def half_a_drain(ctx: StepContext) -> Outcome:
 
 @contextmanager
 def no_fence() -> Iterator[None]:
-    """Neither its clock nor the epoch in the journal stops a process that has lost its cluster lease."""
+    """Let a process continue after it loses its cluster lease, by disabling the expiry and epoch checks."""
 
     @asynccontextmanager
     async def unfenced(self: Journal) -> Any:
@@ -110,7 +109,7 @@ def no_fence() -> Iterator[None]:
 
 @contextmanager
 def change_before_log() -> Iterator[None]:
-    """Change the setting first and log it afterwards. A crash in between leaves the change behind."""
+    """Change a setting before recording it in the undo log, so that a crash in between leaks the change."""
 
     async def set_value(self: UndoLog, key: str, value: str) -> None:
         settings = await self._engine.settings()
@@ -125,7 +124,7 @@ def change_before_log() -> Iterator[None]:
 
 @contextmanager
 def old_snapshot_is_written_back() -> Iterator[None]:
-    """Restore the old value, even if another client has changed it since."""
+    """Restore a setting's old value even if another client has changed it in the meantime."""
 
     async def undo(self: UndoLog, change: Any) -> str:
         if change.kind == "voting":
@@ -162,7 +161,7 @@ def voting_exclusion_forgotten() -> Iterator[None]:
 
 @contextmanager
 def whole_list_is_deleted() -> Iterator[None]:
-    """Remove the items of others together with ours."""
+    """Clear an entire list setting on undo, including the entries that other clients added."""
     real = UndoLog._undo
 
     async def undo(self: UndoLog, change: Any) -> str:
@@ -177,7 +176,7 @@ def whole_list_is_deleted() -> Iterator[None]:
 
 @contextmanager
 def raised_limit_stays() -> Iterator[None]:
-    """The raised recovery limit stays, after the evacuation and at the end."""
+    """Leave the recovery rate limit raised, both after the evacuation and at the end of the task."""
     set_limit, undo = UndoLog.set_limit, UndoLog._undo
 
     async def only_up(self: UndoLog, key: str, value: str | None, *, known: Any) -> bool:
@@ -212,7 +211,7 @@ def their_limit_is_overruled() -> Iterator[None]:
 
 @contextmanager
 def restored_on_paper() -> Iterator[None]:
-    """The undo log says that Shardlift restored a value, but it did not."""
+    """Mark a setting as restored in the undo log without actually restoring it."""
     real = UndoLog._undo
 
     async def undo(self: UndoLog, change: Any) -> str:
@@ -224,7 +223,7 @@ def restored_on_paper() -> Iterator[None]:
 
 @contextmanager
 def version_unchecked() -> Iterator[None]:
-    """The engine is not switched, and the start and the rejoin accept any version."""
+    """Skip the installation of the new version, and accept any version when the node starts and rejoins."""
 
     async def start(ctx: StepContext, node: Any) -> Any:
         return await ctx.driver.start(node)
@@ -247,7 +246,7 @@ def version_unchecked() -> Iterator[None]:
 
 @contextmanager
 def interrupted_step_is_done() -> Iterator[None]:
-    """After a crash, the interrupted sub-step counts as done."""
+    """Treat a sub-step that was interrupted by a crash as completed."""
     real = Executor.__init__
 
     def init(self: Executor, *args: Any, **more: Any) -> None:
@@ -276,7 +275,7 @@ def canary_takes_shards() -> Iterator[None]:
 
 @contextmanager
 def abort_in_the_middle() -> Iterator[None]:
-    """An abort may end the task while a node is down."""
+    """Allow an abort to end the task while a node is down."""
 
     async def may_end(_self: Rolling, _plans: object, _step: int) -> bool:
         return True
@@ -287,7 +286,7 @@ def abort_in_the_middle() -> Iterator[None]:
 
 @contextmanager
 def old_data_goes_early() -> Iterator[None]:
-    """Delete the old data before the node is back, without an evacuation."""
+    """Delete a node's old data before the node has rejoined, without evacuating it first."""
 
     async def replace_and_discard(ctx: StepContext) -> Outcome:
         await ctx.driver.switch(ctx.node, ctx.image, key=ctx.task_id, fresh_data=True)
@@ -300,7 +299,7 @@ def old_data_goes_early() -> Iterator[None]:
 
 @contextmanager
 def nobody_waits_for_shards() -> Iterator[None]:
-    """The next node begins before the cluster is stable."""
+    """Start upgrading the next node before the cluster is stable."""
 
     async def stable(ctx: StepContext, _progress: object) -> Any:
         return (await ctx.engine.health()).status
@@ -312,7 +311,7 @@ def nobody_waits_for_shards() -> Iterator[None]:
 
 @contextmanager
 def full_spare_goes() -> Iterator[None]:
-    """Delete a spare node with the shard copies that it still has."""
+    """Delete a spare node while it still holds shard copies."""
 
     async def end_spare(ctx: StepContext, one: Node) -> None:
         ctx.check_lease()
@@ -325,7 +324,7 @@ def full_spare_goes() -> Iterator[None]:
 
 @contextmanager
 def too_many_votes() -> Iterator[None]:
-    """A batch has all master-eligible nodes of a zone, and nothing counts the remaining votes."""
+    """Put all master-eligible nodes of a zone in one batch, without checking that a quorum remains."""
 
     def all_of_them(_rule_input: object, there: Collection[str]) -> int:
         return len(there)
@@ -344,7 +343,7 @@ def too_many_votes() -> Iterator[None]:
 
 @contextmanager
 def masters_leave_before_the_extra_one_votes() -> Iterator[None]:
-    """Start the temporary master, and do not wait until it has joined."""
+    """Start the temporary master without waiting for it to join the cluster."""
 
     async def started(ctx: StepContext, one: Node) -> None:
         await ctx.driver.start(one)

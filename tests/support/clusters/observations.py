@@ -1,4 +1,4 @@
-"""Observations for tests of rules and planner: a healthy cluster, and changes to it."""
+"""Factories for the cluster observations that rule and planner tests use. The defaults describe a healthy cluster."""
 
 from __future__ import annotations
 
@@ -119,14 +119,14 @@ def seen(**more: object) -> Observation:
 
 
 def rule_input(strategy: Strategy = Strategy.DRAIN, **more: object) -> RuleInput:
-    """Return the rule input of a healthy cluster. `more`: other values for its fields, or for the observation's."""
+    """Return the rule input for a healthy cluster. Keyword arguments override its fields or the observation's."""
     own = {key: more.pop(key) for key in list(more) if key in RuleInput.__dataclass_fields__}
     base = RuleInput(seen=seen(**more), cluster=CLUSTER, image=NEW, strategy=strategy)
     return replace(base, **own)  # type: ignore[arg-type]
 
 
 def with_downtime(size: int = 2, **more: object) -> RuleInput:
-    """Return the rule input of an upgrade with a downtime, on so many nodes, whose hosts keep the old version."""
+    """Return the rule input for a full-cluster restart upgrade of `size` nodes that can save rollback data."""
     base: dict[str, object] = {
         "cluster": replace(CLUSTER, nodes=CLUSTER.nodes[:size]),
         "nodes": tuple(map(member, NAMES[:size])),
@@ -138,7 +138,7 @@ def with_downtime(size: int = 2, **more: object) -> RuleInput:
 
 
 def to_elasticsearch_9(*found: Deprecation, **more: object) -> RuleInput:
-    """Return the rule input of a cluster of 8.19.0 that is to go to 9.2.4. `found`: what its own check reports."""
+    """Return the rule input for an upgrade from Elasticsearch 8.19.0 to 9.2.4, with the given deprecations."""
     es = EngineKind.ELASTICSEARCH
     base: dict[str, object] = {
         "nodes": tuple(member(name, "8.19.0", engine=es, roles=frozenset({"data", "master"})) for name in NAMES),
@@ -150,16 +150,18 @@ def to_elasticsearch_9(*found: Deprecation, **more: object) -> RuleInput:
 
 
 def with_roles(*roles: str, **more: object) -> RuleInput:
-    """Return the rule input of three nodes with these roles, for example `data_hot+master`."""
+    """Return the rule input for three nodes with the given roles, such as `data_hot+master`."""
     nodes = tuple(member(name, roles=frozenset(own.split("+"))) for name, own in zip(NAMES, roles, strict=True))
     return rule_input(nodes=nodes, **more)
 
 
 def moved(to_zones: dict[int, str], forced: str | None, replicas: int = 2, first: str = "zone-a") -> RuleInput:
-    """Return the rule input of a change of zones.
+    """Return the rule input for a zone migration.
 
-    The first node is in the zone `first`. The other two, and a node unknown to Shardlift, are in zone-b. `to_zones`:
-    the new zones of nodes, by their position. `forced`: the zones of forced awareness.
+    The first node is in the zone `first`. The other two, and a node unknown to Shardlift, are in zone-b.
+
+    `to_zones`: the target zones, by node position.
+    `forced`: the forced awareness zones.
     """
     zones = zip((*NAMES, "stranger-9-1"), (first, "zone-b", "zone-b", "zone-b"), strict=True)
     nodes = tuple(member(name, attributes={"zone": zone}) for name, zone in zones)
@@ -177,7 +179,7 @@ def moved(to_zones: dict[int, str], forced: str | None, replicas: int = 2, first
 
 
 def rules_of(findings: Iterable[Finding], severity: Severity | None = None) -> set[str]:
-    """Return the rules that have a finding, of this severity or of any."""
+    """Return the rule IDs of the findings, optionally filtered by severity."""
     return {finding.rule for finding in findings if severity in {None, finding.severity}}
 
 

@@ -1,4 +1,4 @@
-"""Planted bugs in jobs, preparations and rebuilt indices, for the trials of several hops."""
+"""Mutations that inject bugs into jobs, preparation and index rebuilds, for the upgrade path trials."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ async def count_hop(connection: Any, of: Job, new: Task) -> None:
 
 
 def hop_is_counted_later() -> Any:
-    """The task of a hop has a transaction of its own. After a crash, the job does not know of it."""
+    """Insert a hop's task in a separate transaction, so that a crash can leave the job unaware of the task."""
 
     async def begin_hop(self: JobJournal, of: Job, new: Task) -> None:
         async with self._fenced() as connection:
@@ -44,7 +44,7 @@ def hop_is_counted_later() -> Any:
 
 @contextmanager
 def abort_is_missed() -> Iterator[None]:
-    """A job that prepares its next hop does not look for an abort again."""
+    """Make a job ignore an abort request that arrives while it prepares the next hop."""
 
     async def begin_hop(self: JobJournal, of: Job, new: Task) -> None:
         async with self._fenced() as connection:
@@ -56,19 +56,19 @@ def abort_is_missed() -> Iterator[None]:
 
 
 def aborted_hop_counts() -> Any:
-    """A job continues after its task, however that has ended."""
+    """Make a job continue even if its previous task failed or was aborted."""
     left = {kind: tuple(one for one in all_of if one is not stages.last_hop) for kind, all_of in jobs.STAGES.items()}
     return patch.object(jobs, "STAGES", left)
 
 
 def options_are_forgotten() -> Any:
-    """Later hops have the default of an option."""
+    """Make later hops use the default batch size instead of the requested one."""
     real = stages.upgrade_intent
     return patch.object(stages, "upgrade_intent", lambda cluster, asked: real(cluster, replace(asked, batch_size=1)))
 
 
 def copy_is_not_awaited() -> Any:
-    """The new index replaces the old one while the engine still copies."""
+    """Replace the old index with the new one while reindexing is still in progress."""
 
     async def fill(self: Reindexing, old: str, new: str) -> None:
         await self._act.begin_reindex(old, new, self._rate)

@@ -1,4 +1,4 @@
-"""A simulated engine that reports a chosen upgrade readiness."""
+"""A simulated engine that reports a given upgrade readiness."""
 
 from __future__ import annotations
 

@@ -16,7 +16,7 @@ DEFAULTS = {
     "cluster.routing.allocation.awareness.attributes": [],
     "cluster.name": "lab",
 }
-LATER_MS = 2_000_000_000_000  # than the creation of the recorded indices
+LATER_MS = 2_000_000_000_000  # later than the creation time of the recorded indices
 MADE_UP: dict[str, object] = {
     "GET /_snapshot/_all": {"r1": {"type": "fs", "settings": {}}},
     "GET /_snapshot/r1/s1": {
@@ -29,7 +29,10 @@ MADE_UP: dict[str, object] = {
 
 
 def recorded(cluster: str, overrides: dict[str, Reply] | None = None) -> Callable[[Asked], Reply]:
-    """Answers as the captured cluster did; `overrides` by the beginning of `METHOD path`."""
+    """Return a request handler that replays the recorded responses of a cluster.
+
+    `overrides` maps a prefix of `METHOD path` to the response to return instead.
+    """
 
     files = {
         "GET /_cluster/health": "health",

@@ -1,7 +1,7 @@
-"""A cluster of any size as its REST API shows it: what `shardlift check URL` reads, over HTTP. It changes nothing.
+"""A read-only fake cluster of any size that serves the REST endpoints used by `shardlift check URL`.
 
-Its answers have more fields than Shardlift needs, as those of real nodes do, and `filter_path` works. So the bytes that
-`benchmarks/check_url.py` counts are those that a real cluster would send.
+Like real nodes, it returns more fields than Shardlift needs and supports `filter_path`. The response sizes that
+`benchmarks/check_url.py` measures therefore match those of a real cluster.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from typing import Any
 from urllib.parse import parse_qsl, urlsplit
 
 _GIB = 2**30
-_CREATED = "136408227"  # what indices have that OpenSearch 2.19.4 created
+_CREATED = "136408227"  # the version ID of indices created by OpenSearch 2.19.4
 _JVM = {
     "version": "21.0.8",
     "start_time_in_millis": 1795499580642,
@@ -56,7 +56,7 @@ DEFAULTS = {
 
 @dataclass(frozen=True)
 class Member:
-    """A node. `joined`: whether it is in the cluster now; its copies are unassigned otherwise."""
+    """A node of the fake cluster. If `joined` is false, the node is absent and its shard copies are unassigned."""
 
     name: str
     version: str = "2.19.4"
@@ -66,10 +66,13 @@ class Member:
 
 @dataclass
 class RestCluster:
-    """`indices` indices of one shard with `replicas` replicas, spread evenly. `asked`: each request, and its bytes.
+    """A fake cluster with single-shard indices that are distributed evenly across its nodes.
 
-    `leaving`: nodes that someone has registered for a shutdown. `refused`: paths for which the login lacks a privilege.
-    `zone_attribute`: the name that the operator chose. `new_each_s`: how often it creates an index; 0: not any more.
+    `asked`: the path and the response size in bytes of each request.
+    `leaving`: the nodes that are registered for shutdown.
+    `refused`: the paths for which the account lacks a privilege.
+    `zone_attribute`: the name of the node attribute that holds the zone.
+    `new_each_s`: the interval in seconds between index creations, or 0 if no new indices are created.
     """
 
     members: Sequence[Member]
@@ -78,11 +81,11 @@ class RestCluster:
     persistent: Mapping[str, str] = field(default_factory=dict)
     leaving: Sequence[str] = ()
     zone_attribute: str = "zone"
-    own_attributes: tuple[str, ...] = ()  # each node has its name in these
+    own_attributes: tuple[str, ...] = ()  # attributes whose value is the node's name
     new_each_s: int = 0
     cpu_percent: int = 9
     refused: tuple[str, ...] = ()
-    http_address: str = ""  # of all nodes; an adoption needs one
+    http_address: str = ""  # shared by all nodes; required for adoption
     uuid: str = "8Sx0dJm1Rk2vYc5nT3hPqw"
     asked: list[tuple[str, int]] = field(default_factory=list)
 
@@ -91,7 +94,7 @@ class RestCluster:
         self._bodies: dict[tuple[str, str | None], bytes] = {}
 
     def copies(self) -> Iterator[dict[str, Any]]:
-        """Yield the routing table's entries, the primary of each index first. A missing node has no primary."""
+        """Yield the routing table entries, with each index's primary first. Absent nodes hold no primaries."""
         for index in range(self.indices):
             places = [self.members[(index + copy) % len(self.members)] for copy in range(self.replicas + 1)]
             places.sort(key=lambda member: not member.joined)
@@ -115,7 +118,7 @@ class RestCluster:
         return f"logs-2026.12.{index % 31 + 1:02d}-{index:06d}"
 
     def answer(self, target: str) -> tuple[int, bytes]:
-        """Return status and body for a path with its parameters."""
+        """Return the status code and response body for a request path, including its query string."""
         parts = urlsplit(target)
         refused = next((start for start in self.refused if parts.path.startswith(start)), None)
         if refused is not None:
@@ -263,7 +266,7 @@ class RestCluster:
 
 
 def filtered(value: object, paths: list[list[str]]) -> object:
-    """Return what `filter_path` leaves of an answer. A path that ends at a value keeps all of it."""
+    """Filter a response as the `filter_path` parameter does. A path that ends at a value keeps its whole subtree."""
     if any(not path for path in paths):
         return value
     if isinstance(value, list):
@@ -284,24 +287,24 @@ class QuietServer(ThreadingHTTPServer):
     daemon_threads = True
 
     def handle_error(self, request: Any, client_address: Any) -> None:
-        """Keep quiet if the client hangs up: it does so once another call has failed."""
+        """Ignore connection errors, because the client disconnects as soon as another request fails."""
         if not isinstance(sys.exc_info()[1], ConnectionError):
             super().handle_error(request, client_address)
 
 
 @contextmanager
 def serving(cluster: RestCluster) -> Iterator[str]:
-    """Serve the cluster on a port of this machine, and yield its URL."""
+    """Serve the cluster on a local port and yield its URL."""
 
     class Handler(BaseHTTPRequestHandler):
         protocol_version = "HTTP/1.1"
-        disable_nagle_algorithm = True  # otherwise each body waits 40 ms for the client
+        disable_nagle_algorithm = True  # otherwise each response body is delayed by 40 ms
 
         def do_GET(self) -> None:
             self.send(*cluster.answer(self.path))
 
         def do_POST(self) -> None:
-            """Refuse it, because the cluster changes nothing."""
+            """Reject the request, because the cluster is read-only."""
             self.rfile.read(int(self.headers["Content-Length"]))
             self.send(403, b'{"error": {"type": "security_exception", "reason": "only reads are allowed"}}')
 
@@ -314,7 +317,7 @@ def serving(cluster: RestCluster) -> Iterator[str]:
             self.wfile.write(body)
 
         def log_message(self, *_: object) -> None:
-            """Keep stderr clean."""
+            """Suppress request logging."""
 
     with QuietServer(("127.0.0.1", 0), Handler) as server:
         thread = Thread(target=server.serve_forever, args=(0.05,), daemon=True)

@@ -82,7 +82,7 @@ def make_cluster(project_id: str, image: Image, name: str = "css-test", nodes: i
 
 
 def make_task(cluster: Cluster, image: Image, *, done: int = 0, batch_size: int = 1, **changes: object) -> Task:
-    """Return a RUNNING task. Its first `done` sub-steps are SUCCESS and took a minute each, and the next one runs."""
+    """Return a running task whose first `done` sub-steps succeeded in one minute each. The next one is running."""
     nodes = [
         NodePlan(node.id, node.name, str(cluster.version), fresh_data=True, drained=True) for node in cluster.nodes
     ]
@@ -134,7 +134,10 @@ FINDING = Finding("last_started_copy", Severity.BLOCK, "logs", "no other copy", 
 
 
 def a_task(status: TaskStatus = TaskStatus.RUNNING, done: int = 0, **changes: object) -> Task:
-    """Return the task `t1` on the cluster `books`, after `done` sub-steps. The next one has the status of the task."""
+    """Return task `t1` of the cluster `books`, with `done` completed sub-steps.
+
+    The next sub-step has failed if the task has failed, and is running otherwise.
+    """
     cluster = make_cluster("p1", make_image("2.19.4"), "books", nodes=2)
     task = make_task(cluster, IMAGE, done=done, id="t1", revision=done + 1, bytes_moved=4096, agency="")
     rows = list(task.steps)
@@ -148,12 +151,12 @@ def a_task(status: TaskStatus = TaskStatus.RUNNING, done: int = 0, **changes: ob
 
 
 def document(task: Task, now: datetime = START) -> dict[str, Any]:
-    """Return the task as the API shows it."""
+    """Return the task's JSON representation in the API."""
     return TaskDocument.of(task, now).model_dump(mode="json")
 
 
 class Raises:
-    """An application with a bug: each request raises this error."""
+    """A fake application that simulates a bug by raising the given error on every request."""
 
     name = "test"
 

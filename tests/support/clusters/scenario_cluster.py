@@ -1,6 +1,7 @@
-"""One cluster of three nodes, simulated or real, for `scenarios.py`, and what tests compare about it.
+"""A simulated or real three-node cluster for `scenarios.py`, and the results that the tests compare.
 
-Tests name nodes by their place in the plan. Real nodes elect any master, and the master comes last.
+Tests identify nodes by their position in the plan, because real nodes can elect any master, and the elected master is
+upgraded last.
 """
 
 from __future__ import annotations
@@ -33,42 +34,45 @@ T = TypeVar("T")
 FIRST, SECOND, THIRD = PLACES = ("first", "second", "third")
 REBALANCE = "cluster.routing.rebalance.enable"
 INCLUDE = "index.routing.allocation.include._name"
-_UNTIL_S, _ASK_AGAIN_S, _STABLE_S = 400.0, 0.05, 30.0  # copies move slowly on a busy machine
+_UNTIL_S, _ASK_AGAIN_S, _STABLE_S = 400.0, 0.05, 30.0  # shards move slowly under load
 
 
 class Operator(Protocol):
-    """What an operator does to cluster and hosts, beside the protocols of engine and driver."""
+    """Operator actions on the cluster and its hosts that the engine and driver protocols do not cover."""
 
     async def create_index(self, name: str, node: str) -> None:
-        """Create an index of one shard without replicas, of about 100 KiB. `include._name` binds it to the node."""
+        """Create a single-shard index of about 100 KiB without replicas, pinned to the node by `include._name`."""
 
     async def put_index(self, name: str, settings: Mapping[str, str | None]) -> None:
-        """Change settings of the index. None removes a setting."""
+        """Update index settings. A value of None removes the setting."""
 
     async def delete_index(self, name: str) -> None:
         """Delete the index."""
 
     async def break_start(self, node: str) -> None:
-        """Make the next start of this node's engine fail."""
+        """Make the node's next startup fail."""
 
     async def repair_start(self, node: str) -> None:
-        """Let the engine start again."""
+        """Remove the injected startup failure from the node."""
 
     async def drive(self, observer: Callable[[Event], None]) -> None:
-        """Work on the cluster's tasks, as a server does."""
+        """Run the cluster's tasks as a server would."""
 
 
 StepSeen = tuple[str, int, StepStatus, int]
-"""Node, order, status, attempts."""
+"""A sub-step as a tuple of node, order, status and number of attempts."""
 FindingSeen = tuple[str, str, str, frozenset[str]]
-"""Rule, severity, subject, deciders."""
+"""A finding as a tuple of rule ID, severity, subject and allocation deciders."""
 Copies = dict[str, tuple[str, ...]]
-"""By index: the node of the primary, and the node of its replica."""
+"""A mapping from index name to the nodes that hold its primary and its replica."""
 
 
 @dataclass(frozen=True)
 class Outcome:
-    """The state after a task has ended or failed. `logged`: the engine's log says why its start failed."""
+    """The state of the task and the shards after the task has finished or failed.
+
+    `logged`: whether the engine's log shows why its startup failed.
+    """
 
     status: TaskStatus
     steps: tuple[StepSeen, ...]
@@ -79,7 +83,10 @@ class Outcome:
 
 @dataclass
 class ScenarioCluster:
-    """Three nodes behind a service. `parts`: names for indices that play a part by chance."""
+    """A three-node cluster managed by a service.
+
+    `parts`: stable aliases for indices whose role in the scenario varies from run to run.
+    """
 
     service: Service
     engine: Engine
@@ -90,7 +97,7 @@ class ScenarioCluster:
     parts: dict[str, str] = field(default_factory=dict)
 
     async def plan(self, target: str, strategy: Strategy) -> UpgradeRequest:
-        """Plan the upgrade, and remember the place of each node. Return the request."""
+        """Plan the upgrade, record each node's position in the plan, and return the upgrade request."""
         request = UpgradeRequest(self.cluster_id, target, strategy)
         report = await self.service.check(request)
         assert report.plan is not None, [str(one) for one in report.blocking]
@@ -104,7 +111,7 @@ class ScenarioCluster:
         return next(place for place, known in self.names.items() if known == name)
 
     async def until(self, ask: Callable[[], Awaitable[T]], good: Callable[[T], bool]) -> T:
-        """Ask again and again until the answer is good, and return it. No event reports this from outside."""
+        """Poll until the result satisfies the condition, and return it. There is no event to wait for instead."""
         clock = self.service.clock
         end_s = clock.elapsed_s() + _UNTIL_S
         while not good(seen := await ask()):
@@ -134,10 +141,10 @@ class ScenarioCluster:
         }
 
     async def outcome(self, task: Task) -> Outcome:
-        """Return the state after the task. Assert that Shardlift has restored its settings."""
+        """Return the state after the task, and assert that Shardlift has restored the cluster settings."""
         await self.stable()
         task = await self.service.task(task.id)
-        # In virtual time, two sub-steps may begin at the same moment. They keep the order of the plan.
+        # In virtual time, two sub-steps can start at the same instant. The stable sort keeps them in plan order.
         begun = sorted((row for row in task.steps if row.begin), key=lambda row: row.begin or task.created_at)
         failed = next((row for row in begun if row.status is StepStatus.FAILED), None)
         settings, voting = await self.engine.settings(), await self.engine.voting()
@@ -169,7 +176,7 @@ class ScenarioCluster:
         )
 
     async def put_index(self, index: str, primary: str, replica: str | None = None) -> None:
-        """Create an index of one shard on these nodes. Without a replica, it stays bound to the node."""
+        """Create a single-shard index on the given nodes. Without a replica, the index stays pinned to its node."""
         await self.operator.create_index(index, self.names[primary])
         if replica is None:
             return
@@ -183,7 +190,7 @@ class ScenarioCluster:
             await self.operator.delete_index(index)
 
     async def put_ring(self) -> None:
-        """Create three indices, each with its replica on the next node. Turn the balancer off."""
+        """Disable rebalancing and create one index per node, each with its replica on the next node."""
         await self.engine.put_setting("persistent", REBALANCE, "none")
         for at, place in enumerate(PLACES):
             await self.put_index(f"ring-{at + 1}", place, PLACES[(at + 1) % 3])
@@ -194,7 +201,7 @@ class ScenarioCluster:
 
 
 def succeeded(place: str, orders: range, **tries: int) -> tuple[StepSeen, ...]:
-    """Return the rows of successful sub-steps. `_4=2`: the one of order 4 needed two attempts."""
+    """Return the expected records of successful sub-steps. `_4=2` means that sub-step 4 took two attempts."""
     return tuple((place, order, StepStatus.SUCCESS, tries.get(f"_{order}", 1)) for order in orders)
 
 

@@ -1,11 +1,11 @@
-"""Scenarios that run on the simulator and on real nodes, with the expected result below each.
+"""Scenarios that run on both the simulator and real nodes, each followed by its expected result.
 
-Both must show the same result. If the simulator differs from the engines, one of two tests fails.
+Both runs must produce that result, so any difference between the simulator and the engines fails one of the two tests.
 
-The tests compare each sub-step with its result and attempts, in the order in which they began. They compare rule,
-severity, subject and deciders of each finding, and the nodes of each shard. Each copy has only one possible target, so
-this is exact. The tests do not compare times and wording. Where the engine may choose, they compare less: which of two
-equal indices moves first, and how many copies the balancer gives each node.
+The tests compare the status and attempts of each sub-step in start order; the rule, severity, subject and deciders of
+each finding; and the placement of each shard. The comparison is exact, because each shard copy has only one possible
+target. Timing and wording are not compared. The comparison is looser where the engine has a choice: either of two
+identical indices can move first, and after rebalancing only the number of copies per node counts.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ _TRAPS = 6
 
 
 async def in_place(cluster: ScenarioCluster, target: str) -> Outcome:
-    """Upgrade in place. Replicas wait for each node, and the nodes with replicas take over its primaries."""
+    """Run an in-place upgrade. While a node is down, its shards are not reallocated and replicas are promoted."""
     request = await cluster.plan(target, Strategy.IN_PLACE)
     await cluster.put_ring()
     task = await cluster.service.upgrade(request)
@@ -58,7 +58,10 @@ IN_PLACE = Outcome(
 
 @dataclass(frozen=True)
 class Drained:
-    """The state when a copy cannot leave, when a node does not start, and at the end. `balanced`: copies per node."""
+    """The outcomes of the drain scenario: after a stuck shard copy, after a failed startup, and at the end.
+
+    `balanced`: the number of shard copies per node after rebalancing.
+    """
 
     stuck: Outcome
     down: Outcome
@@ -67,12 +70,15 @@ class Drained:
 
 
 async def drain(cluster: ScenarioCluster, target: str) -> Drained:
-    """Upgrade by `drain`. A copy cannot leave the first node, and the second does not start. Retry after each."""
+    """Run an upgrade with the drain strategy, retrying after each of two injected failures.
+
+    A shard copy cannot leave the first node, and the second node fails to start.
+    """
     request = await cluster.plan(target, Strategy.DRAIN)
     await cluster.put_ring()
     for solo in ("solo-1", "solo-2"):
         await cluster.put_index(solo, FIRST)
-        # Each has only one possible target.
+        # Leave each index only one possible target node.
         await cluster.operator.put_index(solo, {INCLUDE: f"{cluster.names[FIRST]},{cluster.names[SECOND]}"})
     await cluster.stable()
     task, pinned = await _pinned_during_the_evacuation(cluster, request)
@@ -94,8 +100,8 @@ async def drain(cluster: ScenarioCluster, target: str) -> Drained:
 
 
 async def _pinned_during_the_evacuation(cluster: ScenarioCluster, request: UpgradeRequest) -> tuple[Task, str]:
-    """During the evacuation of the first node, bind a copy to it that still waits. Return the task and the index."""
-    # Copies move slowly and one at a time, so that one still waits while the other moves.
+    """Pin a queued shard copy to the first node while that node is evacuated. Return the task and the index name."""
+    # Copies move slowly and one at a time, so one is still queued while the other is relocating.
     await cluster.engine.put_setting("transient", _RATE, "40kb")
     task = await cluster.service.upgrade(request)
     begun = asyncio.Event()
@@ -115,7 +121,7 @@ async def _pinned_during_the_evacuation(cluster: ScenarioCluster, request: Upgra
 
 
 async def _balanced(cluster: ScenarioCluster) -> dict[str, int]:
-    """Let the balancer spread the six copies, which are on two nodes. Return the copies per node."""
+    """Rebalance the six shard copies, which are on two nodes, and return the number of copies per node."""
     for solo in cluster.parts:
         await cluster.operator.delete_index(solo)
     await cluster.engine.put_setting("persistent", REBALANCE, None)
@@ -176,7 +182,7 @@ DRAIN = Drained(
 
 @dataclass(frozen=True)
 class Why:
-    """Why a copy cannot leave: the engine's answer, and the deciders that say no, by node."""
+    """The reason why a shard copy cannot move: the engine's decision and the rejecting deciders for each node."""
 
     role: str
     primary_on: str
@@ -186,9 +192,9 @@ class Why:
 
 @dataclass(frozen=True)
 class Trapped:
-    """The copies that cannot leave the second node: while the balancer is off, and after it was on.
+    """The shard copies that cannot leave the second node, before (`held`) and after (`stuck`) rebalancing.
 
-    `went_over`: the primaries and replicas that the balancer moved to the upgraded node.
+    `went_over`: the numbers of primaries and replicas that the balancer moved to the upgraded node.
     """
 
     held: tuple[Why, ...]
@@ -197,10 +203,10 @@ class Trapped:
 
 
 async def version_deadlock(cluster: ScenarioCluster, target: str) -> Trapped:
-    """Upgrade the first node by hand, and evacuate the second: while the balancer is off, and after it was on.
+    """Upgrade the first node manually, then evacuate the second node both before and after rebalancing.
 
-    If a primary is on an upgraded node, its replica cannot be on an old one. All primaries are on the third node, so
-    the balancer always moves a third of them.
+    If a primary is on an upgraded node, its replica cannot be allocated to an old one. All primaries start on the third
+    node, so the balancer always moves a third of them.
     """
     await cluster.plan(target, Strategy.DRAIN)
     await cluster.engine.put_setting("persistent", REBALANCE, "none")
@@ -222,7 +228,7 @@ async def version_deadlock(cluster: ScenarioCluster, target: str) -> Trapped:
 
 
 async def _upgraded_by_hand(cluster: ScenarioCluster, node: Node, image: Image) -> None:
-    """Upgrade the node as the engine's documentation says, with an empty data path."""
+    """Upgrade the node as described in the engine's documentation, with an empty data path."""
     driver = cluster.driver
     await driver.prepare(image)
     await driver.backup(node, key="by-hand")
@@ -241,14 +247,14 @@ async def _upgraded_by_hand(cluster: ScenarioCluster, node: Node, image: Image) 
 
 
 async def _left_by_an_evacuation(cluster: ScenarioCluster, place: str) -> tuple[Why, ...]:
-    """Evacuate the node, and return the copies that stay. Then remove the exclusion."""
+    """Evacuate the node, remove the exclusion, and return the reason why each remaining shard copy is stuck."""
     await cluster.engine.put_setting("persistent", _EXCLUDE, cluster.names[place])
 
     async def left() -> tuple[Why, ...] | None:
         await cluster.stable()
         try:
             return tuple([await _why(cluster, copy) for copy in await cluster.on(place)])
-        except EngineError:  # the copy has left in the meantime
+        except EngineError:  # the copy has moved in the meantime
             return None
 
     seen = await cluster.until(left, lambda seen: seen is not None and all(why.can_move == "no" for why in seen))

@@ -27,7 +27,7 @@ STEPS = len(SubStep)
 
 
 def standing(done: int | None = None, *, there=(ONE, TWO, THREE), **changes) -> Standing:
-    """Return the cluster after so many sub-steps of a minute each, or without a task."""
+    """Return the cluster state after `done` one-minute sub-steps, or without a task if `done` is None."""
     now = START + timedelta(minutes=done or 0)
     task = None if done is None else make_task(CLUSTER, IMAGE, done=done, **changes)
     return Standing(CLUSTER, Reading(now, GREEN, tuple(map(member, there))), now, task, IMAGE)

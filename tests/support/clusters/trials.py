@@ -1,4 +1,4 @@
-"""What tests need to run trials."""
+"""Fixtures for tests that run fault injection trials."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Planted bugs in downtimes, rollbacks and rejections. Each has a switch, as in `mutations.py`."""
+"""Mutations that inject bugs into full-cluster restarts, rollbacks and rejections. See `mutations.py`."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ async def nothing(*_asked: object, **_more: object) -> None:
 
 @contextmanager
 def returns_after_writes() -> Iterator[None]:
-    """Each failed upgrade rolls back by itself, whatever the new version has accepted."""
+    """Roll back every failed upgrade automatically, even if the new version has accepted writes."""
     with (
         patch.object(after_failure, "_why_not_back", nothing),
         patch.object(RollbackSteps, "_require_no_write", nothing),
@@ -43,7 +43,7 @@ def only_the_first_returns() -> Iterator[None]:
 
 @contextmanager
 def exclusion_ends_with_the_upgrade() -> Iterator[None]:
-    """The rejection first reverts what the upgrade has changed, as every other task does."""
+    """Make a canary rejection start by reverting the upgrade's setting changes, as other tasks do."""
 
     async def revert(ctx: StepContext) -> Outcome:
         await ctx.undo_log.restore(key=EXCLUDE_NAME)

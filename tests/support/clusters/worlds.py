@@ -1,4 +1,4 @@
-"""A simulated cluster behind a real service and database, and ways to run, crash and check its tasks."""
+"""A simulated cluster with a real service and database, and helpers to run, crash and verify its tasks."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ from trials.time import VirtualClock, VirtualLoop
 
 
 class Crash(BaseException):
-    """Ends a run as `kill -9` would: no code catches it."""
+    """A simulated `kill -9`: an exception that no application code catches."""
 
 
 OLD, NEW = sim_image("2.19.4"), sim_image("3.4.0")
@@ -57,7 +57,7 @@ Fault = Callable[[str, str, str], None]
 
 
 class LabInterceptor:
-    """Calls the lab's `fault` before and after each effect."""
+    """An interceptor that calls the `fault` hook before and after each call that has side effects."""
 
     def __init__(self) -> None:
         self.fault: Fault = lambda _when, _what, _where: None
@@ -80,7 +80,7 @@ class _NoGate:
 
 
 def once(event: Event, act: Callable[[], object] | BaseException) -> Observer:
-    """Return an observer that calls or raises `act` when this event comes first."""
+    """Return an observer that calls or raises `act` the first time that the event occurs."""
     left = [act]
 
     def observe(seen: Event) -> None:
@@ -95,9 +95,10 @@ def once(event: Event, act: Callable[[], object] | BaseException) -> Observer:
 
 @dataclass
 class Lab:
-    """One cluster of a simulated world behind a real service.
+    """A test harness with one simulated cluster that is managed by a real service.
 
-    It calls `fault(when, what, where)` before and after each change of cluster or host. The call may raise.
+    `fault(when, what, where)` is called before and after each change to the cluster or a host, and can raise an
+    exception.
     """
 
     service: Service
@@ -116,10 +117,10 @@ class Lab:
 
     @asynccontextmanager
     async def on_home(self, home: Path) -> AsyncIterator[Lab]:
-        """Yield the same cluster behind the service of another home."""
+        """Yield a harness for the same cluster whose service uses a different state directory."""
         settings = self.service.settings.model_copy(update={"home": home})
         virtual = isinstance(self.clock, VirtualClock)
-        async with _service(settings, self.service.backend, self.clock, virtual=virtual) as service:  # type: ignore[arg-type]  # it is the lab's
+        async with _service(settings, self.service.backend, self.clock, virtual=virtual) as service:  # type: ignore[arg-type]  # always a `SimBackend`
             yield replace(self, service=service)
 
     async def submit(self, strategy: Strategy = Strategy.DRAIN, **more: object) -> Task:
@@ -127,9 +128,10 @@ class Lab:
         return await self.service.upgrade(request)
 
     async def crash_everywhere(self, task_id: str, *, not_at: Collection[str] = ()) -> tuple[set[object], int]:
-        """Crash once at each event, and once before and after each effect, all in one task.
+        """Run one task to completion, crashing once at each event and once before and after each side effect.
 
-        Return these points, and the number of crashes. `not_at`: nodes that need no crashes, because others are alike.
+        Return the crash points and the number of crashes. `not_at` lists nodes to skip because equivalent nodes are
+        covered.
         """
         met: set[object] = set()
 
@@ -150,9 +152,9 @@ class Lab:
         return met, crashes
 
     async def drive(self, observer: Observer = lambda _event: None) -> Task:
-        """Work on the cluster's tasks until the end, or until `observer` raises. Return the newest task.
+        """Run the cluster's tasks until they finish or `observer` raises an exception. Return the latest task.
 
-        Clients write documents all the time.
+        Simulated clients write documents throughout.
         """
 
         def observe(event: Event) -> None:
@@ -162,17 +164,17 @@ class Lab:
         try:
             await self.runner(observe).finish()
         except Crash:
-            # The next process does this once the lock of the home proves that this one is dead.
+            # The next process would do this, once the state directory's lock shows that this process is dead.
             await self.service.leases.reap("test:")
             raise
         return (await self.service.tasks(self.cluster.id)).items[0]
 
     async def advance(self) -> None:
-        """Advance the jobs that are due, each until it waits or has begun a hop."""
+        """Run each due job until it has to wait or has started its next upgrade."""
         await self.service.runner().finish()
 
     def working(self) -> AbstractAsyncContextManager[None]:
-        """Run tasks and jobs during the block, as a server does."""
+        """Return a context manager that runs tasks and jobs in the background, as a server does."""
         return running(self.service, self.service.runner(), Loops.RUNNER)
 
     def runner(self, observer: Observer = lambda _event: None) -> Runner:
@@ -187,19 +189,19 @@ class Lab:
         )
 
     def load_at_once(self, index: str, *, renewed_after_s: float = 30.0) -> None:
-        """As after a bulk load: retention leases ignore the new documents until the engine renews them."""
+        """Simulate a bulk load: retention leases do not reflect the new documents until the engine renews them."""
         self.world.advance()
         self.world.indices[index].leases_renewed_s = self.world.now_s + renewed_after_s
 
     async def finish(self, task: Task, observer: Observer = lambda _event: None) -> Task:
-        """Drive the upgrade to its end, and assert its success. Return the task."""
+        """Run the upgrade to completion, assert that it succeeded, and return the task."""
         await self.drive(observer)
         return await self.assert_upgraded(task.id)
 
     async def crash_at(self, *event: object) -> Task:
-        """Drive until this event (what, node, order), and crash there. Return the newest task.
+        """Run tasks until the given event (kind, node, order), simulate a crash, and return the latest task.
 
-        Tests that have their answer by then end here, because the rest of the task costs time and proves nothing.
+        Tests also use this to stop early when the rest of the task would only cost time.
         """
         with pytest.raises(Crash):
             await self.drive(once(Event(*event), Crash()))  # type: ignore[arg-type]
@@ -207,7 +209,7 @@ class Lab:
 
     @asynccontextmanager
     async def driven(self, observer: Observer = lambda _event: None) -> AsyncIterator[asyncio.Task[Task]]:
-        """Work on the cluster's tasks during the block."""
+        """Run the cluster's tasks in the background until the context exits."""
         driving = asyncio.create_task(self.drive(observer))
         try:
             yield driving
@@ -220,7 +222,7 @@ class Lab:
         return await self.service.task(task.id)
 
     async def until_blocked(self, task: Task, words: str) -> Task:
-        """Wait until the task waits for something, and says so with these words. Return it, also if it has ended."""
+        """Wait until the task ends or is blocked for a reason that contains the given text. Return the task."""
         async with asyncio.timeout(20_000):
             while True:
                 now = await self.task(task)
@@ -229,7 +231,7 @@ class Lab:
                 await self.clock.sleep(1)
 
     async def until_completed(self, task: Task, nodes: int) -> Task:
-        """Wait until so many nodes are upgraded. Return the task."""
+        """Wait until the given number of nodes has been upgraded, and return the task."""
         async with asyncio.timeout(20_000):
             while len((now := await self.task(task)).completed) < nodes:
                 await self.clock.sleep(1)
@@ -243,7 +245,7 @@ class Lab:
 
     @property
     def copied(self) -> Counter[str]:
-        """The bytes that nodes have copied, by index."""
+        """The number of bytes copied by shard recoveries, per index."""
         copied: Counter[str] = Counter()
         for move in self.world.recovered:
             copied[move.copy.index] += move.total_bytes
@@ -260,7 +262,7 @@ class Lab:
         return self.world.persistent, self.world.transient, self.world.voting_excluded
 
     async def assert_success(self, task_id: str, persistent: Mapping[str, str] | None = None) -> Task:
-        """Assert that the task succeeded, lost nothing, and left only these persistent settings. Return it."""
+        """Assert that the task succeeded without data loss and left only the given persistent settings. Return it."""
         task = await self.service.task(task_id)
         assert task.status is TaskStatus.SUCCESS, task.fail_message
         assert task.completed == task.total
@@ -275,7 +277,7 @@ class Lab:
         assert twice == {}, "Shardlift did the same work on a host twice"
 
     async def assert_upgraded(self, task_id: str) -> Task:
-        """Assert all that must be true after a successful upgrade, whatever crashed on the way."""
+        """Assert the postconditions of a successful upgrade, which must hold regardless of crashes."""
         task = await self.assert_success(task_id)
         self.assert_no_work_twice()
         assert self.versions() == {"3.4.0"}
@@ -296,10 +298,11 @@ def make_cluster(
     masters: Sequence[str] = (),
     clients: int = 0,
 ) -> Cluster:
-    """Return a cluster of `nodes` data nodes.
+    """Return a cluster with `nodes` data nodes.
 
-    The last `data_only` of them cannot become master. `masters`: the zones of further nodes, dedicated masters. With
-    them, no data node can become master. `clients`: further nodes without data, which cannot become master.
+    `data_only`: how many of the last data nodes are not master-eligible.
+    `masters`: the zones of additional dedicated master nodes. If there are any, no data node is master-eligible.
+    `clients`: the number of additional nodes that hold no data and are not master-eligible.
     """
     cluster_id = str(uuid.uuid4())
     now = datetime.now(UTC)
@@ -373,10 +376,13 @@ async def open_lab(
     clients: int = 0,
     **settings: object,
 ) -> AsyncIterator[Lab]:
-    """Yield a cluster behind a service. In a `VirtualLoop`, waiting takes no time, elsewhere a hundredth of it."""
+    """Yield a test harness with a simulated cluster and a real service.
+
+    Sleeps take no time in a `VirtualLoop`, and a hundredth of their duration otherwise.
+    """
     virtual = isinstance(asyncio.get_running_loop(), VirtualLoop)
     clock: Clock = VirtualClock() if virtual else FastClock(100)
-    # Virtual hours pass in a test, and the cluster lease must not end.
+    # Hours of virtual time pass in a test, and the cluster lease must not expire.
     bounds: dict[str, object] = {"cluster_lease_s": 100_000, "cluster_lease_renew_s": 20_000, "drain_timeout_s": 6000}
     bounds["zones"] = "zone-a,zone-b,zone-c,zone-d"
     bounds |= dict.fromkeys(("handover_timeout_s", "boot_timeout_s", "rejoin_timeout_s"), 300)
@@ -418,7 +424,7 @@ async def _service(settings: Settings, backend: SimBackend, clock: Clock, *, vir
 
 
 class _Engine:
-    """An engine of SQLAlchemy for one database after the other. Each new one would compile all statements again."""
+    """A SQLAlchemy engine that is reused across databases, because a new one would recompile all statements."""
 
     def __init__(self) -> None:
         self._path = Path()
@@ -429,7 +435,7 @@ class _Engine:
         if self._first is None:
             self._first = connect(path, lambda: SynchronousConnection(self._path, _NoGate()))
             return self._first
-        # The last test may have left a task behind that has connected to its database again.
+        # The previous test can leave a task behind that has reconnected to its database.
         self._first._engine.sync_engine.dispose(close=False)
         return SqliteDatabase(self._first._engine, path)
 

@@ -1,6 +1,6 @@
-"""A private Docker engine with a registry and an SSH server, in its own network and mount namespaces. Needs root.
+"""A private Docker engine with a registry and an SSH server, in its own network and mount namespaces.
 
-Its programs are unpacked instead of installed, so this machine gets no Docker service.
+Requires root. The binaries are unpacked instead of installed, so no Docker service is added to this machine.
 """
 
 from __future__ import annotations
@@ -43,12 +43,15 @@ def _unpack_programs(folder: Path) -> None:
 
 
 def find_programs() -> Path:
-    """Return the directory with `usr/bin/docker` and the others. The first call downloads them."""
+    """Return the directory that contains `usr/bin/docker` and related binaries, downloading them on first use."""
     return base.complete(base.cache() / "docker-programs", _unpack_programs)
 
 
 def _find_compose() -> Path:
-    """Return the latest Compose, or the version in COMPOSE_TEST_VERSION. The first call downloads it."""
+    """Return the path of the Compose binary, downloading it on first use.
+
+    COMPOSE_TEST_VERSION selects the version. The default is the latest.
+    """
     version = os.environ.get("COMPOSE_TEST_VERSION")
     install = partial(install_package, f"docker-compose={version or '*'}", dependencies=False)
     directory = base.cache() / f"compose-{version or 'latest'}".replace(".", "-")
@@ -62,18 +65,18 @@ def _configure_client(directory: Path) -> None:
 
 @dataclass(frozen=True)
 class DockerEngine:
-    """Debian 12's Docker. `other_engines.py` has the variants."""
+    """The Docker engine from Debian 12. See `other_engines.py` for variants."""
 
     home: Path
 
     @property
     def programs(self) -> str:
-        """The directories with its programs, in the format of PATH."""
+        """The directories that contain the engine's binaries, in PATH format."""
         return f"{find_programs()}/usr/bin:{find_programs()}/usr/sbin"
 
     @property
     def environment(self) -> dict[str, str]:
-        """The variables with which `docker` reaches this engine, and no other."""
+        """The environment variables that make `docker` connect to this engine only."""
         return {
             "PATH": f"{self.programs}:{os.environ['PATH']}",
             "DOCKER_HOST": f"unix://{self.home}/docker.sock",
@@ -87,7 +90,7 @@ class DockerEngine:
         return _groups() / f"docker{str(self.home).replace('/', '-')}"
 
     def run(self, *arguments: object, stdin: bytes = b"", cwd: Path | None = None, check: bool = True) -> str:
-        """Run `docker`, and return its output and its errors."""
+        """Run `docker` and return its combined stdout and stderr."""
         result = subprocess.run(
             ["docker", *map(str, arguments)], input=stdin, cwd=cwd, check=False,
             env=os.environ | self.environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, timeout=_TIMEOUT_S,
@@ -131,7 +134,7 @@ class DockerEngine:
     def power_off(self) -> None:
         """Kill Docker and all containers without warning."""
         _end(self._group / "engine")
-        unmount = "for network in /run/docker-*/netns/*; do umount $network; done"  # they still have their addresses
+        unmount = "for network in /run/docker-*/netns/*; do umount $network; done"  # to free their addresses
         subprocess.run(self.inside("sh", "-c", unmount), check=False, stderr=subprocess.DEVNULL)
 
     def remove(self) -> None:
@@ -139,16 +142,16 @@ class DockerEngine:
         shutil.rmtree(self.home)
 
     def host_network(self) -> AbstractContextManager[None]:
-        """Put this thread and its children on the network with the published ports and the SSH server."""
+        """Move this thread and its children to the network namespace with the published ports and the SSH server."""
         (holder,) = _processes(self._group / "namespaces")
         return join_network(holder)
 
     def network(self) -> AbstractContextManager[None]:
-        """Put this thread and its children on the network with a route to the containers."""
+        """Move this thread and its children to the network namespace that has a route to the containers."""
         return self.host_network()
 
     def _configure_ssh(self) -> Path:
-        """Let the user `ops` log in. Its group has access to Docker."""
+        """Configure SSH access for the user `ops`, whose group has access to Docker."""
         key, home = base.key(), self.home
         (home / "ops").mkdir()
         shutil.copy(key.with_suffix(".pub"), home / "authorized_keys")
@@ -186,7 +189,10 @@ def join_network(pid: int) -> Iterator[None]:
 
 @contextmanager
 def running_engine(kind: type[DockerEngine] = DockerEngine) -> Iterator[DockerEngine]:
-    """Yield a new engine. If DOCKER_TEST_DIR names one that is running, use that, so that its images are built once."""
+    """Start a private Docker engine and yield it.
+
+    If DOCKER_TEST_DIR points to a running engine, reuse it so that its images are built only once.
+    """
     needs.root()
     if kind is DockerEngine and (reused := os.environ.get("DOCKER_TEST_DIR")):
         yield DockerEngine(Path(reused))

@@ -9,7 +9,7 @@ from tests.support.compose.projects import NAME, Project
 from tests.support.real_hosts.earlier_releases import EarlierRelease
 
 RECORDINGS = Path(__file__).parents[2] / "data" / "compose"
-"""`tools/make_old_compose_project.py COMMIT` creates `COMMIT.tar.xz` here."""
+"""The directory in which `tools/make_old_compose_project.py COMMIT` creates `COMMIT.tar.xz`."""
 COMMITS = ("46806acb",)
 
 

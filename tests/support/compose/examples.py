@@ -1,4 +1,4 @@
-"""The projects of the tests. They are written in the styles of public ones, and each function starts its project."""
+"""Sample Compose projects, modeled on public ones, and functions that start them."""
 
 from __future__ import annotations
 
@@ -127,13 +127,16 @@ DASHBOARDS_SERVICE = f"""\
 
 
 def define_idle_service(name: str, *lines: str) -> str:
-    """Return a service that only keeps running, and stops immediately."""
+    """Return the definition of a service that idles and stops immediately on request."""
     entries = (f"image: {images.HELPER}", "command: sleep infinity", "stop_signal: SIGKILL", *lines)
     return f"  {name}:\n" + "".join(f"    {entry}\n" for entry in entries)
 
 
 def start_opensearch(project: Project, data: str, more: str = "") -> None:
-    """One unnamed node with TLS and users. `data`: the volume `data`, or a directory such as `./data`."""
+    """Start one unnamed OpenSearch node with TLS and users.
+
+    `data`: the volume name `data`, or a directory such as `./data`.
+    """
     for version in (OLD, NEW):
         images.build_engine(project.docker, f"opensearch:{version}")
     settings = "".join(f"{name}: {json.dumps(value)}\n" for name, value in _SECURITY_PLUGIN.items())
@@ -144,7 +147,10 @@ def start_opensearch(project: Project, data: str, more: str = "") -> None:
 
 
 def start_elasticsearch(project: Project, version: str, data: str, more: str = "") -> None:
-    """Like `start_opensearch`, with the version in the Compose file. `more`: further services."""
+    """Start one Elasticsearch node like `start_opensearch`, but with the version in the Compose file.
+
+    `more`: additional services.
+    """
     logins = {ADMIN: "superuser", LOGIN: "shardlift", USER: "shop"}
     roles = {"shardlift": role_of(EngineKind.ELASTICSEARCH, upgrades=True), "shop": ROLES["elasticsearch"]}
     project.write({
@@ -168,7 +174,7 @@ def _start_secured(project: Project, text: str, data: str) -> None:
 
 
 def start_three_nodes(project: Project, *, fake: bool, more: str = "") -> None:
-    """The nodes share their image through an anchor. Only the first one publishes its port."""
+    """Start three nodes that share their image through a YAML anchor. Only the first publishes its port."""
     for version in (FAKE_OLD, FAKE_NEW) if fake else (OLD, NEW):
         (images.build_fake_engine if fake else images.build_engine)(project.docker, f"opensearch:{version}")
     seeds = f"'{json.dumps(THREE)}'" if fake else ",".join(THREE)
@@ -182,9 +188,10 @@ def start_three_nodes(project: Project, *, fake: bool, more: str = "") -> None:
 
 
 def write_fake_node(project: Project, more: str = "") -> None:
-    """One unnamed node that starts within a second. `more`: further lines of its service, or further services.
+    """Write a project with one unnamed fake node, which starts within a second.
 
-    If it is started on the data of a newer version, it creates `audit/downgrade`, which `record_files` shows.
+    `more` adds lines to its service, or additional services. If the node is started on the data of a newer version, it
+    creates `audit/downgrade`, which appears in `record_files`.
     """
     for version in (FAKE_OLD, FAKE_NEW):
         images.build_fake_engine(project.docker, f"opensearch:{version}")

@@ -21,12 +21,12 @@ def docker() -> Iterator[DockerEngine]:
 
 @pytest.fixture
 def project(docker: DockerEngine, fast_home: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Project]:
-    """An empty project. All commands and servers of the test use the private engine."""
+    """An empty Compose project. All of the test's commands and servers use the private Docker engine."""
     settings = {
         "SHARDLIFT_HELPER_IMAGE": HELPER,
         "SHARDLIFT_SSH_CONFIG": str(docker.home / "ssh_config"),
         "SHARDLIFT_CLUSTER_PASSWORD": LOGIN[1],
-        "SHARDLIFT_CLUSTER_LEASE_S": "60",  # a busy machine stops processes for seconds
+        "SHARDLIFT_CLUSTER_LEASE_S": "60",  # processes can stall for seconds on a busy machine
     }
     for name, value in (docker.environment | settings).items():
         monkeypatch.setenv(name, value)

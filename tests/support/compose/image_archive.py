@@ -1,4 +1,4 @@
-"""Creates an image with `docker load`. `docker build` would copy the engine's files several times."""
+"""Image creation with `docker load`, because `docker build` would copy the engine's files several times."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ SetOwner = Callable[[tarfile.TarInfo], tarfile.TarInfo]
 
 
 def find_base_layer() -> Path:
-    """Return a small Debian system as a tar file. The file `digest` beside it has its digest."""
+    """Return a tar file of a minimal Debian system. Its digest is in the `digest` file in the same directory."""
 
     def pack(directory: Path) -> None:
         layer, excluded = directory / "layer.tar", (f"--exclude={one}" for one in _UNUSED)
@@ -33,7 +33,7 @@ def find_base_layer() -> Path:
 
 
 def load_image(docker: DockerEngine, name: str, root: Path, config: Mapping[str, object], set_owner: SetOwner) -> None:
-    """Load the base layer, with the files in `root` on top. `config` has the keys of `docker inspect`."""
+    """Load an image made of the base layer and the files in `root`. `config` uses the keys of `docker inspect`."""
     base_layer = find_base_layer()
     with tempfile.TemporaryDirectory() as temporary:
         directory = Path(temporary)

@@ -95,7 +95,7 @@ def find_tini() -> Path:
 
 
 def _complete_engine(home: Path) -> None:
-    """Give a test archive the JDK, directories, settings and distribution type of an image."""
+    """Add the JDK, directories, settings and distribution type of a Docker image to an unpacked test archive."""
     engine = home.name
     if (jdk := home / "jdk").is_symlink() and jdk.readlink().is_absolute():
         source = jdk.readlink()
@@ -138,7 +138,10 @@ def _add_elasticsearch(root: Path, home: Path, version: str) -> Config:
 
 
 def _add_fake_installer(home: Path, version: Version) -> None:
-    """The vendor replaced the demo CA in August 2023, between 2.9 and 2.10."""
+    """Add a fake demo security installer with the demo CA for the given version.
+
+    The vendor replaced the demo CA in August 2023, between 2.9 and 2.10.
+    """
 
     def create_ca(directory: Path) -> None:
         Authority(directory)
@@ -173,7 +176,10 @@ def _add_system(root: Path, product: str, version: Version) -> None:
 
 
 def _set_owner(product: str, version: Version, entry: TarInfo) -> TarInfo:
-    """In Elasticsearch's later images, the engine writes its configuration files only as a member of group 0."""
+    """Set the owner and mode of an archive entry to match the vendor's image.
+
+    In later Elasticsearch images, the engine can write its configuration files only as a member of group 0.
+    """
     entry.uid = entry.gid = 0
     entry.uname = entry.gname = ""
     entry.mode = 0o755 if entry.mode & 0o100 else 0o644
@@ -199,7 +205,10 @@ def _write(file: Path, text: str) -> None:
 
 
 def _build(docker: DockerEngine, name: str, fill: Callable[[Path, Path], Config]) -> None:
-    """`fill` gets the image's root directory, and the product's directory, which it must create."""
+    """Build an image unless it already exists.
+
+    `fill` is called with the image's root directory and the product directory, which it must create.
+    """
     build_helper(docker)
     if _exists(docker, name):
         return

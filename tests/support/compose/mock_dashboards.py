@@ -18,7 +18,7 @@ from urllib.request import Request, urlopen
 
 
 def is_compatible() -> bool:
-    """Return whether all nodes have this major version, and none has an older minor one."""
+    """Return whether all nodes run the same major version as this mock, and at least its minor version."""
     major, minor = map(int, os.environ["VERSION"].split(".")[:2])
     hosts = os.environ.get("OPENSEARCH_HOSTS") or os.environ["ELASTICSEARCH_HOSTS"]
     headers = {"Authorization": os.environ.get("AUTHORIZATION", "")}
@@ -53,7 +53,10 @@ class Status(BaseHTTPRequestHandler):
 
 
 def reject_superuser() -> None:
-    """Kibana 8 and later exit if they are configured with the user `elastic`. A variable overrides the file."""
+    """Exit if the configured user is `elastic`, as Kibana 8 and later do.
+
+    The environment variable overrides the configuration file.
+    """
     if os.environ["PRODUCT"] == "kibana" and int(os.environ["VERSION"].partition(".")[0]) >= 8:
         in_file = re.findall(r'(?m)^elasticsearch.username: "?(\w+)', Path("config/kibana.yml").read_text())
         if (os.environ.get("ELASTICSEARCH_USERNAME") or "".join(in_file)) == "elastic":

@@ -91,13 +91,16 @@ class ContainerdStore(Docker28):
     _storage = "--feature=containerd-snapshotter=true"
 
     def delete_blob(self, digest: str) -> None:
-        """Keep only the unpacked form of a layer. A pull does the same if another image has already unpacked it."""
+        """Delete a layer's blob and keep only its unpacked form.
+
+        A pull has the same result if another image has already unpacked the layer.
+        """
         script = '"$0" --address /run/docker-*/containerd/containerd.sock --namespace moby content delete "$1"'
         subprocess.run(self.inside("sh", "-c", script, _find_docker_28() / "usr/bin/ctr", digest), check=True)
 
 
 class RootlessWithoutCgroup(Docker28):
-    """The user `ops` runs the daemon, and cannot create control groups."""
+    """Rootless Docker, run by the user `ops`, who cannot create control groups."""
 
     @property
     def programs(self) -> str:
@@ -119,7 +122,7 @@ class RootlessWithoutCgroup(Docker28):
 
 
 class Rootless(RootlessWithoutCgroup):
-    """The user owns a control group, as after a delegation by systemd."""
+    """Rootless Docker whose user owns a control group, as if systemd had delegated one."""
 
     def _prepare_daemon(self) -> tuple[object, ...]:
         group = self._group / "engine"
@@ -130,10 +133,10 @@ class Rootless(RootlessWithoutCgroup):
 
 
 class Podman(Docker28):
-    """Podman's API service, behind the Docker client."""
+    """Podman's API service, accessed through the Docker client."""
 
     def install_shim(self) -> Path:
-        """Return a directory with the `docker` script of the package podman-docker, which runs this Podman."""
+        """Install the `docker` shim from the podman-docker package for this Podman, and return its directory."""
         shim = self.home / "shim/docker"
         shim.parent.mkdir(exist_ok=True)
         text = (_find_podman() / "usr/bin/docker").read_text()

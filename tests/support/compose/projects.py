@@ -1,4 +1,4 @@
-"""A Compose project, and what its user does with it: Docker's commands, Shardlift's commands, and requests."""
+"""A Compose project under test, with helpers for Docker commands, Shardlift commands and HTTP requests."""
 
 from __future__ import annotations
 
@@ -30,9 +30,12 @@ _TIMEOUT_S = 1200
 
 @dataclass
 class Project:
-    """`home`: Shardlift's state directory. `nodes`: the services with a node.
+    """A Compose project under test.
 
-    Only `call` and `client` have a route to the containers. Shardlift has none.
+    `home`: Shardlift's state directory.
+    `nodes`: the services that run a node.
+
+    Only `call` and `client` have a network route to the containers. Shardlift has none.
     """
 
     docker: DockerEngine
@@ -97,7 +100,7 @@ class Project:
                 print("$ shardlift", *words, "\n" + output.read_text())
 
     def run(self, *words: str, code: int = 0) -> str:
-        """Run a command of Shardlift that must exit with this code. Return all its output on one line."""
+        """Run a Shardlift command, assert its exit code, and return its output joined into one line."""
         found, printed = self.try_run(*words)
         assert found == code, f"{printed}\n{self.compose('logs', '--tail=40', check=False)}"
         return " ".join(printed.split())
@@ -106,7 +109,7 @@ class Project:
         return self.run("cluster", "adopt", NAME, "--compose", str(self.directory), *options, code=code)
 
     def wait_for_task(self, condition: Callable[[Task], object]) -> Task:
-        """Return the latest task as soon as it meets the condition. Needs a server."""
+        """Wait until the latest task meets the condition, and return it. Requires a running server."""
         deadline_s = time.monotonic() + _TIMEOUT_S
         while (task := shown(self.home, NAME)) is None or not condition(task):
             assert time.monotonic() < deadline_s, json.dumps(task)
@@ -114,7 +117,10 @@ class Project:
         return task
 
     def upgrade_canary(self, target: str, *options: str) -> str:
-        """Start a rolling upgrade, and return the canary's name once it is waiting for approval. Needs a server."""
+        """Start a rolling upgrade and return the canary's name once it is waiting for approval.
+
+        Requires a running server.
+        """
         self.run("upgrade", NAME, "--to", target, *options)
         task = self.wait_for_task(lambda one: has_ended(one) or (one["waits"] or {}).get("kind") == "approval")
         assert task["status"] == "RUNNING", task["fail_message"]
@@ -122,7 +128,10 @@ class Project:
 
     @contextmanager
     def serving(self, crashes: Sequence[object] = ()) -> Iterator[None]:
-        """Run a server. It kills itself at each of these events, and all must occur (`crashing_serve.py`)."""
+        """Run a server that kills itself at each of the given events, and assert that all of them occurred.
+
+        See `crashing_serve.py`.
+        """
         points = self.home / "crashes.json"
         points.write_text(json.dumps(crashes))
         server = RevivingServer(self.home, points)
@@ -171,7 +180,7 @@ class Project:
             time.sleep(0.2)
 
     def assert_refused(self, reason: str, *words: str, code: int = 3) -> str:
-        """The command must fail for this reason, without restarting a container or changing a file."""
+        """Assert that the command fails for the given reason, without restarting a container or changing a file."""
         starts, files = self.list_starts(), self.record_files()
         printed = self.run(*words, code=code)
         assert reason.lower() in printed.lower()
@@ -179,7 +188,7 @@ class Project:
         return printed
 
     def follow_up_command(self, printed: str) -> None:
-        """Run the printed command that applies an edit."""
+        """Run the `docker compose up` command that the output suggests for applying an edit."""
         self.compose(*re.findall(r"docker compose (up -d --no-deps --force-recreate \w+)", printed)[0].split())
 
     def assert_up_changes_nothing(self) -> None:
@@ -188,7 +197,7 @@ class Project:
         assert self.list_starts() == before
 
     def assert_nothing_left(self) -> None:
-        """No container, volume, image name or file of Shardlift remains."""
+        """Assert that Shardlift left no container, volume, image tag or file behind."""
         assert "hardlift" not in self.read().replace("x-shardlift-image", "")
         for listing in (("ps", "--all", "--no-trunc"), ("volume", "ls"), ("images",)):
             assert "shardlift" not in self.docker.run(*listing).replace(str(self.directory), "")
@@ -211,7 +220,7 @@ def unverified() -> ssl.SSLContext:
 
 @contextmanager
 def temporary_project(docker: DockerEngine, home: Path) -> Iterator[Project]:
-    """Yield an empty project that belongs to `ops`. Afterwards, remove all containers and volumes of the engine."""
+    """Yield an empty project owned by `ops`. On exit, remove all containers and volumes from the Docker engine."""
     with tempfile.TemporaryDirectory(prefix="compose-") as parent:
         Path(parent).chmod(0o755)
         directory = Path(parent) / NAME

@@ -1,4 +1,4 @@
-"""An upgrade and its rollback, with everything that must hold after each."""
+"""An upgrade followed by a rollback, with assertions after each."""
 
 from __future__ import annotations
 
@@ -13,7 +13,10 @@ from tests.support.engine.shelves import Shelves
 def upgrade_and_roll_back(
     project: Project, old: str, new: str, check_old: Callable[[], None], check_new: Callable[[], None]
 ) -> dict[str, str]:
-    """Write to the new version before the rollback. Return the files that the upgrade had changed, with their text."""
+    """Upgrade the project, write to the new version, and roll back.
+
+    Return the names and contents of the files that the upgrade changed.
+    """
     with project.client() as client:
         Shelves(client).fill()
         documents = Shelves(client).documents()

@@ -1,4 +1,4 @@
-"""A disk that a test can fill."""
+"""A small disk for tests that run out of disk space."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.support.compose.projects import OWNER, Project
 
 @contextmanager
 def small_disk(project: Project, path: Path) -> Iterator[None]:
-    """Mount 1 GiB at this path, in this mount namespace and in Docker's."""
+    """Mount a 1 GiB file system at the path, in both the current mount namespace and Docker's."""
     image = project.directory.with_name("disk")
     path.mkdir(exist_ok=True)
     subprocess.run(["mkfs.ext4", "-q", "-m0", f"-Eroot_owner={OWNER}:{OWNER}", image, "1G"], check=True)
@@ -28,7 +28,7 @@ def small_disk(project: Project, path: Path) -> Iterator[None]:
 
 @contextmanager
 def filled(path: Path) -> Iterator[None]:
-    """Leave no free block on the disk of this directory."""
+    """Temporarily use up all free space on the disk that contains the directory."""
     filler = path / "filler"
     with filler.open("wb", buffering=0) as file:
         for size in (2**24, 2**12):

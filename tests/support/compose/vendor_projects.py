@@ -1,4 +1,4 @@
-"""Projects that rely on the entry scripts of the vendors' images."""
+"""Compose projects that rely on the entrypoint scripts of the vendors' images."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ _FAKE_DEMO_MEMBER = f"""\
 
 
 def start_fake_demo_cluster(project: Project, version: str) -> None:
-    """Three fake nodes, each with the demo CA of this version."""
+    """Start three fake nodes that use the demo CA of the given version."""
     images.build_fake_engine(project.docker, f"opensearch:{version}")
     members = "".join(_FAKE_DEMO_MEMBER.replace("NAME", name) for name in THREE)
     project.write({"compose.yaml": f"services:\n{members}", ".env": f"VERSION={version}\n"})
@@ -81,7 +81,10 @@ def start_fake_demo_cluster(project: Project, version: str) -> None:
 
 
 def start_demo_security(project: Project) -> None:
-    """One OpenSearch node with the image's default security: the real demo installer runs in each new container."""
+    """Start one OpenSearch node with the image's default security setup.
+
+    The real demo installer runs in each new container.
+    """
     for version in (OLD, NEW):
         images.build_engine(project.docker, f"opensearch:{version}")
     project.write({"compose.yaml": _DEMO_SECURITY, ".env": f"OPENSEARCH_INITIAL_ADMIN_PASSWORD={ADMIN[1]}\n"})
@@ -90,13 +93,19 @@ def start_demo_security(project: Project) -> None:
 
 
 def write_single_elasticsearch(project: Project, version: str, variables: Mapping[str, str]) -> None:
-    """One node that is configured only through variables. The caller builds the images and starts it."""
+    """Write a single-node project that is configured only through environment variables.
+
+    The caller must build the images and start the project.
+    """
     lines = "".join(f"      {name}: {json.dumps(value)}\n" for name, value in variables.items())
     project.write({"compose.yaml": _SINGLE_NODE.replace("VERSION", version) + lines})
 
 
 def start_shared_settings(project: Project, old: str, new: str, *, in_anchor: str = "", in_file: str = "") -> None:
-    """Three Elasticsearch nodes that inherit settings from an anchor and an `env_file`, each with these extra lines."""
+    """Start three Elasticsearch nodes that inherit settings from a YAML anchor and an `env_file`.
+
+    `in_anchor` and `in_file` add lines to the anchor and the file.
+    """
     for version in (old, new):
         images.build_minimal_engine(project.docker, f"elasticsearch:{version}")
     members = "".join(_MEMBER.replace("NAME", name) for name in THREE)

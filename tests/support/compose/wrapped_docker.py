@@ -1,4 +1,4 @@
-"""Wrappers around `docker` and `sync` that log Shardlift's calls, and inject failures or actions of the user."""
+"""Wrappers around `docker` and `sync` that log Shardlift's calls and inject failures or user actions."""
 
 from __future__ import annotations
 
@@ -16,8 +16,9 @@ from tests.support.compose.projects import Project
 from tests.support.quick_start import Shardlift
 from tests.support.real_hosts.installed_agent import INJECTED
 
-# A call is named after its verb: `stop`, `up:--no-start`, `helper:keep`, `write:file`. The place of a change includes
-# the two changes before it. That of a read includes only the last stop or start. The relay and `info` are left alone.
+# A call is named after its verb: `stop`, `up:--no-start`, `helper:keep`, `write:file`. The injection point (`place`) of
+# a modifying call includes the two preceding modifications. That of a read includes only the last stop or start. The
+# relay and `info` are passed through unchanged.
 _WRAPPER = r"""#!/bin/sh
 name=$1 previous= changes=yes
 case ${0##*/}:$1 in
@@ -61,7 +62,10 @@ case $name in helper:store-image | load) sleep 0.3 ;; esac  # the end of a pipe 
 
 @dataclass(frozen=True)
 class WrappedDocker:
-    """A sweep uses it like `InstalledAgent`. There is only one host, so the methods ignore that argument."""
+    """A fault injector for Docker calls, which failure sweeps use in place of `InstalledAgent`.
+
+    There is only one host, so the methods ignore the host argument.
+    """
 
     project: Project
 
@@ -70,7 +74,7 @@ class WrappedDocker:
         return self.project.directory.with_name("wrapper")
 
     def install(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        """Put the wrappers into the path of all later commands and servers."""
+        """Add the wrappers to the PATH of all commands and servers that start later."""
         programs = self.project.directory.with_name("bin")
         programs.mkdir()
         self._state.mkdir()
@@ -82,15 +86,18 @@ class WrappedDocker:
         monkeypatch.setenv("PATH", f"{programs}:{os.environ['PATH']}")
 
     def inject(self, _host: str, *, permanent: bool) -> None:
-        """Fail the first call at a new place. `permanent`: also later calls of its name. Otherwise, spare reads."""
+        """Make the first call at an untested injection point fail.
+
+        If `permanent` is true, later calls with the same name also fail. Otherwise, read-only calls never fail.
+        """
         self._set_fault("permanent" if permanent else "once")
 
     def pause_before(self, call: str) -> None:
-        """Let the first call of this name wait until `repair`."""
+        """Block the first call with the given name until `repair` is called."""
         self._set_fault(f"pause {call}")
 
     def step_through(self, process: Shardlift) -> Iterator[str]:
-        """Yield the name of each call that changes something, while it waits. Call `pause_always` first."""
+        """Yield the name of each modifying call while that call is paused. Call `pause_always` first."""
         waiting = self._state / "waiting"
         while process.poll() is None:
             if waiting.exists() and (name := waiting.read_text().strip()):
@@ -114,11 +121,11 @@ class WrappedDocker:
         self.project.wait_for(lambda: self.has_triggered or self.project.is_idle(), 120)
 
     def list_places(self) -> list[str]:
-        """Return the places at which a call has failed, each with its mode."""
+        """Return the injection points at which a call has failed, each with its failure mode."""
         return (self._state / "places").read_text().splitlines()
 
     def skip_once(self) -> None:
-        """Inject no single failure at the place of the last permanent one."""
+        """Skip the one-time failure at the injection point of the last permanent failure."""
         with (self._state / "skipped").open("a") as file:
             file.write(self.list_places()[-1].replace("permanent", "once") + "\n")
 

@@ -1,1 +1,1 @@
-"""Real engine nodes on this machine, and the services around them."""
+"""Real engine nodes on the local machine, and their supporting services."""

@@ -1,7 +1,7 @@
-"""An application that depends on more than documents. It runs as a restricted user.
+"""A sample application that runs as a restricted user and depends on cluster metadata as well as documents.
 
-It writes through aliases and pipelines, rolls over, and runs a stored script, a search template and a vector search.
-Elasticsearch 6.8 has neither data streams nor vectors, so there it uses a rollover alias with an ILM policy.
+It writes through aliases and pipelines, rolls over indices, and runs a stored script, a search template and a vector
+search. Elasticsearch 6.8 has neither data streams nor vectors, so there it uses a rollover alias with an ILM policy.
 """
 
 from __future__ import annotations
@@ -40,7 +40,10 @@ Send = Callable[[str, str, object, tuple[str, str]], httpx.Response]
 
 @dataclass
 class Application:
-    """`send` takes the method, the path, the body and the credentials."""
+    """A client that installs and verifies the sample application's features.
+
+    `send` takes the HTTP method, the path, the body and the credentials.
+    """
 
     send: Send
     engine: str = "opensearch"
@@ -62,7 +65,7 @@ class Application:
         return response.json()
 
     def add_user(self) -> None:
-        """Create the user and its role. A new cluster gets them from its configuration management."""
+        """Create the application's user and role, as configuration management would on a new cluster."""
         if self._is_opensearch:
             self.admin("PUT _plugins/_security/api/roles/shop", ROLES[self.engine])
             user = {"password": USER[1], "opendistro_security_roles": ["shop"]}
@@ -108,7 +111,10 @@ class Application:
             self.user(f"PUT products/_doc/{number}", {"brand": "ACME", "price": number})
 
     def install_orders(self, *, with_ilm: bool = False) -> None:
-        """A series of indices behind a write alias, with a legacy template. Without ILM, it needs no module."""
+        """Create a rollover index with a write alias and a legacy template.
+
+        Without ILM, this needs no engine module.
+        """
         settings: dict[str, object] = dict(_ONE_SHARD)
         if with_ilm:
             self.admin("PUT _ilm/policy/orders", {"policy": {"phases": {"delete": _delete_after("365d")}}})
@@ -158,7 +164,7 @@ class Application:
         assert self.user("POST products/_search", {"query": {"function_score": ranked}})["hits"]["max_score"] == 12
 
     def _check_series(self, name: str, *, rollover: bool) -> None:
-        """A new index must get its mapping and its pipeline from the template."""
+        """Assert that a new backing index gets its mapping and ingest pipeline from the template."""
         before = self.count(name)
         newest = self.user(f"POST {name}/_rollover")["new_index"] if rollover else None
         document = {"@timestamp": "2026-01-05T12:00:00Z", "code": "Two Words"}

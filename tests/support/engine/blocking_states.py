@@ -1,4 +1,4 @@
-"""Requests that bring a cluster into a state that blocks an upgrade."""
+"""Requests that put a cluster into a state that blocks an upgrade."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ PIN = "index.routing.allocation.require._name"
 
 
 def persistent(**values: object) -> Ask:
-    """Return the request for persistent settings. Two underscores mean a dot."""
+    """Return a request that updates persistent cluster settings. A double underscore in a key stands for a dot."""
     return ("PUT", "/_cluster/settings", {"persistent": {_dotted(key): value for key, value in values.items()}})
 
 

@@ -1,4 +1,4 @@
-"""A real cluster on this machine, in its own home. It ends with the test."""
+"""A real local cluster in a temporary state directory, which is removed when the test ends."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from shardlift.work.runner import Runner
 _BOOT_TIMEOUT_S = 300
 _STOP_TIMEOUT_S = 60
 _HEAP_MIB = 512
-# Clients send at a fixed rate, however slow the machine is. With more, they take the cores that booting engines need.
+# Clients send at a fixed rate, however slow the machine is. Higher rates would take CPU from starting engines.
 RATES = Rates(writes=8, searches=2)
 
 
@@ -37,7 +37,7 @@ def say(text: str) -> None:
 
 
 def runner_of(service: Service, observer: Callable[[Event], None] = lambda _event: None) -> Runner:
-    """Return a runner that works on the tasks of this service, as a server does."""
+    """Return a runner that executes the service's tasks as a server would."""
     return Runner(
         service.store,
         service.leases,
@@ -50,7 +50,7 @@ def runner_of(service: Service, observer: Callable[[Event], None] = lambda _even
 
 @contextmanager
 def real_home() -> Iterator[Path]:
-    """Yield an empty home that the engines' user can enter."""
+    """Yield a temporary state directory that the engine's system user can access."""
     home = Path(tempfile.mkdtemp(prefix="shardlift-test-"))
     home.chmod(0o755)
     try:
@@ -60,7 +60,7 @@ def real_home() -> Iterator[Path]:
 
 
 def shared_images() -> Path:
-    """Return the folder of unpacked engines that all test runs share. Shardlift verified them when it fetched them."""
+    """Return the directory of unpacked engines that all test runs share. They were verified when downloaded."""
     path = Path(tempfile.gettempdir()) / f"shardlift-test-images-{os.getuid()}"
     path.mkdir(mode=0o755, exist_ok=True)
     if path.stat().st_uid != os.getuid() or path.is_symlink():
@@ -69,7 +69,7 @@ def shared_images() -> Path:
 
 
 def linked_images(home: Path, *references: str) -> Path:
-    """Return a folder of images that one test may change. It has hard links to the shared files."""
+    """Return an image directory that one test can modify. Its files are hard links to the shared ones."""
     shared, own = shared_images(), home / "images"
     store, mine = ImageStore(shared), ImageStore(own)
     for image in (Catalogue(shared).find(reference) for reference in references):
@@ -83,7 +83,7 @@ def linked_images(home: Path, *references: str) -> Path:
 
 @dataclass
 class RealCluster:
-    """Running nodes, their driver and their engine. They run `image`, from the folder `images`."""
+    """Running local nodes with their driver and engine client. They run `image` from the directory `images`."""
 
     home: Path
     images: Path
@@ -111,7 +111,7 @@ class RealCluster:
             await self.driver.create(node, self.image, seeds=self.nodes, heap_mib=_HEAP_MIB)
 
     async def start_first(self, *nodes: Node) -> None:
-        """Start these nodes for the first time, all at once, and wait until the cluster is green."""
+        """Start the given nodes together for the first time, and wait until the cluster is green."""
         names = tuple(node.name for node in self.nodes)
         for node in nodes:
             await self.driver.start(node, bootstrap=names)
@@ -120,7 +120,7 @@ class RealCluster:
         await self.engine.health(wait_stable=True, wait_status=Health.GREEN, timeout_s=60)
 
     def yml(self, node: Node) -> Path:
-        """Return the node's settings file, which operators may edit."""
+        """Return the path of the node's main configuration file, which operators can edit."""
         return self.home / "nodes" / node.cluster_id / node.name / "config" / f"{self.image.engine}.yml"
 
     async def delete(self) -> None:
@@ -129,13 +129,13 @@ class RealCluster:
         await self.engine.close()
 
     async def show_logs(self) -> None:
-        """Print the end of each node's log, for a failed test."""
+        """Print the last lines of each node's log, to help diagnose a failed test."""
         for node in self.nodes:
             tail = "\n".join(await self.driver.log_tail(node, lines=30))
             say(f"---- log of {node.name} ----\n{tail}")
 
     async def _joined(self, node: Node) -> None:
-        """Ask the node again and again, less and less often, because no event reports an open HTTP port."""
+        """Poll with backoff until the node has joined the cluster. No event signals that its HTTP port is open."""
         pause_s = 0.1
         async with asyncio.timeout(_BOOT_TIMEOUT_S):
             while not await self._has_joined(node):
@@ -158,9 +158,10 @@ async def real_cluster(
     images_at: Callable[[Path], Path] = lambda _home: shared_images(),
     boot: Callable[[RealCluster], Awaitable[None]] = RealCluster.boot,
 ) -> AsyncIterator[RealCluster]:
-    """Yield a green cluster of `count` nodes in the zones a, b and c. Its processes and files end with the test.
+    """Yield a green cluster of `count` nodes in zones a, b and c. Remove its processes and files on exit.
 
-    `images_at`: returns the folder of images for a home. `boot`: starts the nodes in another way.
+    `images_at`: returns the image directory for a state directory.
+    `boot`: overrides how the nodes are started.
     """
     with real_home() as home:
         settings = Settings(home=home)

@@ -1,6 +1,7 @@
-"""A server that kills itself at certain events: `python -m tests.support.engine.crashing_serve HOME POINTS`.
+"""A server that kills itself at given events: `python -m tests.support.engine.crashing_serve HOME POINTS`.
 
-POINTS is a file with a JSON list of [what, node, order]. The server removes each event from the list, and dies once.
+POINTS is a file with a JSON list of [what, node, order] entries. The server removes an entry before it crashes, so each
+entry triggers only once.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ def main(home: Path, points: Path) -> int:
 
 
 def end_leases(home: Path) -> None:
-    """End the cluster leases of a dead server, as time would do. Or each next server would wait for that."""
+    """Expire the cluster leases of a dead server, so that the next server does not have to wait for them."""
     with closing(sqlite3.connect(home / "shardlift.db", timeout=60)) as database, database:
         database.execute("UPDATE cluster SET lease_until = 0")
 

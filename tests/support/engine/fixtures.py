@@ -1,4 +1,7 @@
-"""Real engines in tests boot with the quick compiler alone (a third less processor time) and an untouched heap."""
+"""JVM options that make real engines start faster in tests.
+
+They select the C1 compiler only, which saves a third of the CPU time, and disable heap pre-touching.
+"""
 
 from __future__ import annotations
 

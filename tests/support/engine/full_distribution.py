@@ -1,7 +1,7 @@
-"""Engines that are as complete as the public repositories allow. The test archives have almost no modules.
+"""Engine distributions that are as complete as public repositories allow.
 
-OpenSearch gets all modules, a bundled JDK, and the plugins security, job-scheduler and k-NN. Elasticsearch 6.8.23 is
-the vendor's own distribution, with X-Pack.
+The test archives have almost no modules. Here, OpenSearch gets all modules, a bundled JDK, and the security,
+job-scheduler and k-NN plugins. Elasticsearch 6.8.23 is the vendor's own distribution, with X-Pack.
 """
 
 from __future__ import annotations
@@ -30,13 +30,16 @@ _DOWNLOAD_S = 900
 
 
 def unpack(reference: str, folder: Path) -> Path:
-    """Copy the engine there. Its files are hard links to a shared copy: replace them, never change them."""
+    """Copy the engine into the directory.
+
+    The files are hard links to a shared copy, so replace them instead of modifying them in place.
+    """
     engine = folder / reference.partition(":")[2]
     return Path(shutil.copytree(prepare(reference), engine, copy_function=os.link, symlinks=True))
 
 
 def prepare(reference: str) -> Path:
-    """Return the shared copy. The first call downloads it."""
+    """Return the path of the shared copy of the distribution, downloading it on first use."""
     build = _build_elasticsearch if reference == ELASTICSEARCH_6 else _build_opensearch
     return _cached(reference, partial(build, reference)) / "engine"
 
@@ -85,7 +88,7 @@ def _extract_engine(archive: Path, folder: Path) -> Path:
 
 
 def _extract(archive: Path, folder: Path) -> None:
-    """Extract a .zip file so that all users can read it, and run its programs."""
+    """Extract a zip file, with permissions that let all users read its files and run its executables."""
     with zipfile.ZipFile(archive) as opened:
         for entry in opened.infolist():
             path = Path(opened.extract(entry, folder))

@@ -1,4 +1,4 @@
-"""Real clusters with documents, a CSS client, and a client that probes them during tasks."""
+"""Real clusters with test documents, a CSS API client, and a client that generates traffic during tasks."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ _DRIVES_MAX = 3
 
 @dataclass
 class LoadedCluster:
-    """A cluster of real nodes with documents. `events`: all events of the executor, in order."""
+    """A real cluster that contains test documents. `events` records the executor's events in order."""
 
     stage: Stage
     client: ClusterClient
@@ -40,14 +40,14 @@ class LoadedCluster:
     events: list[tuple[str, int, str]] = field(default_factory=list)
 
     async def rest(self, method: str, path: str, body: object = None) -> Any:
-        """Send a request to the cluster, and return its answer. The cluster must accept it."""
+        """Send a request to the cluster, assert that it succeeded, and return the response body."""
         sent = None if body is None else json.dumps(body).encode()
         outcome = await self.client.call(Call(method, path, sent))
         assert outcome.ok, f"{method} {path} {body}: {outcome}"
         return outcome.body
 
     async def css(self, method: str, path: str, body: object = None) -> Any:
-        """Send a request about the cluster to the CSS API, and return its answer. The API must accept it."""
+        """Send a CSS API request for this cluster, assert that it succeeded, and return the response body."""
         keys = self.stage.credentials
         answer = await self.http.request(
             method,
@@ -59,7 +59,7 @@ class LoadedCluster:
         return answer.json() if answer.content else None
 
     async def detail(self, mode: str = "") -> dict[str, Any]:
-        """Return the newest task of `UpgradeDetail`."""
+        """Return the latest task from the `UpgradeDetail` response."""
         shown = await self.css("GET", "/upgrade/detail" + (f"?action_mode={mode}" if mode else ""))
         newest: dict[str, Any] = shown["detailList"][0]
         return newest
@@ -70,9 +70,9 @@ class LoadedCluster:
     async def drive(
         self, observer: Callable[[Event], None] = lambda _event: None, *, status: TaskStatus = TaskStatus.SUCCESS
     ) -> Task:
-        """Work on the cluster's tasks, as a server does. Return the newest task, which must end with this status.
+        """Run the cluster's tasks as a server would, assert the status of the latest task, and return that task.
 
-        On a busy machine, the process may lose its cluster lease. Then it continues like a server, a few times.
+        On a busy machine, the process can lose its cluster lease. Like a server, it then resumes, up to a few times.
         """
 
         def record(event: Event) -> None:
@@ -98,12 +98,11 @@ class LoadedCluster:
         return {layer: found[layer] for layer in ("persistent", "transient")}
 
     async def members(self) -> dict[str, dict[str, Any]]:
-        """Return the nodes as the cluster lists them: `zone`, `ephemeral_id`, `version`, `address`."""
+        """Return the nodes in the cluster state by name, each with an added `zone` field."""
         state = await self.rest("GET", "/_cluster/state/nodes")
         return {one["name"]: {"zone": one["attributes"]["zone"], **one} for one in state["nodes"].values()}
 
     async def versions(self) -> set[str]:
-        """Return the versions that the nodes run."""
         return {one["version"] for one in (await self.rest("GET", "/_nodes"))["nodes"].values()}
 
     async def elected(self) -> str:
@@ -124,14 +123,14 @@ class LoadedCluster:
         return self.stage.settings.nodes_path / node.cluster_id / node.name
 
     async def under_load(self, act: Callable[[], Awaitable[Task]]) -> Task:
-        """Run `act` while a client probes the cluster, and assert that the client noticed nothing."""
+        """Run `act` while a client sends traffic to the cluster, and assert that the client was unaffected."""
         seen = await under_load(self.stage, act, say, RATES)
         assert_served(seen)
         return seen.result
 
 
 def assert_served(seen: Probed[Task]) -> None:
-    """Assert that no acknowledged document is lost or doubled, and that no call failed on all nodes."""
+    """Assert that no acknowledged document was lost or duplicated, and that no request failed on every node."""
     probe = seen.probe
     say(
         f"{probe.writes.sent} writes, {probe.searches.sent} searches, failed {probe.writes.failed} and "
@@ -145,7 +144,7 @@ def assert_served(seen: Probed[Task]) -> None:
 
 
 async def upgrade(real: LoadedCluster, **more: Any) -> tuple[Task, list[dict[str, Any]]]:
-    """Upgrade to the target under load. Return the task, and the answer of `UpgradeDetail` for each batch."""
+    """Upgrade the cluster under load. Return the task and the `UpgradeDetail` response for each batch."""
     shown: list[dict[str, Any]] = []
 
     async def act() -> Task:
@@ -172,13 +171,14 @@ async def loaded_cluster(
     strategy: Strategy = Strategy.AUTO,
     indices: Callable[[ClusterClient], Awaitable[None]] = create_indices,
 ) -> AsyncIterator[LoadedCluster]:
-    """Yield a green cluster of these nodes, spread over the zones, with documents.
+    """Yield a green cluster with test documents, whose nodes are distributed across the zones.
 
-    `settings`: persistent settings of the cluster. `way`: the images; the cluster runs the first, and the last is its
-    target. `indices`: creates the indices.
+    `settings`: persistent cluster settings.
+    `way`: the images; the cluster runs the first, and the last is the upgrade target.
+    `indices`: a function that creates the indices.
     """
     with real_home() as home:
-        # The client and the test run in this process too, and can hold it for seconds.
+        # The client and the test also run in this process, and can block it for seconds.
         made = load_settings(home=home, zones="zone-a,zone-b,zone-c,zone-d", cluster_lease_s=60)
         old, *_, new = fetch(made, tuple(way))
         async with open_home_service(made) as service:
@@ -210,7 +210,7 @@ async def loaded_cluster(
 
 
 async def _remove(stage: Stage) -> None:
-    """Remove the cluster, also if a task did not end."""
+    """Remove the cluster, even if it has an unfinished task."""
     try:
         await stage.service.delete_cluster(stage.cluster.id)
     except ShardliftError:

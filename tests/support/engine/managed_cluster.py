@@ -1,4 +1,4 @@
-"""A real cluster that a service in this process manages."""
+"""A real cluster that is managed by an in-process service."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ _STABLE = (
 
 
 def request_in(remedy: str) -> Ask:
-    """Return method, path and body of the first request in a remedy that changes something. There must be one."""
+    """Return the method, path and body of the first non-GET request in a remedy. Fail if there is none."""
     changes = [ask for way in ways(remedy) for ask in way.requests if ask[0] != "GET"]
     assert changes, f"no request in the remedy: {remedy}"
     return changes[0]
@@ -55,14 +55,14 @@ class ManagedCluster:
     tasks_made: int = 0
 
     async def rest(self, method: str, path: str, body: Any = None) -> Any:
-        """Send a request to the cluster, and return its answer. The cluster must accept it."""
+        """Send a request to the cluster, assert that it succeeded, and return the response body."""
         sent = None if body is None else json.dumps(body).encode()
         outcome = await self.client.call(Call(method, path, sent))
         assert outcome.ok, f"{method} {path} {body}: {outcome}"
         return outcome.body
 
     async def stable(self, more: str = "") -> None:
-        """Wait until no shard moves, in a red or yellow cluster too."""
+        """Wait until no shard is relocating or initializing, regardless of the cluster's health status."""
         health = await self.rest("GET", _STABLE + more)
         assert not health["timed_out"], health
 
@@ -71,7 +71,7 @@ class ManagedCluster:
         await self.stable("&wait_for_status=green")
 
     async def fill(self, index: str, documents: int) -> None:
-        """Write documents of about a kilobyte that the engine cannot compress, and flush them to disk."""
+        """Index incompressible documents of about 1 KB each, and flush them to disk."""
         lines = []
         for number in range(documents):
             body = base64.b64encode(random.Random(number).randbytes(750)).decode()
@@ -83,7 +83,7 @@ class ManagedCluster:
         await self.rest("POST", f"/{index}/_flush")
 
     async def until(self, ask: Callable[[], Awaitable[T]], good: Callable[[T], bool]) -> T:
-        """Ask again and again until the answer is good, and return it. No event reports this from outside."""
+        """Poll until the result satisfies the condition, and return it. There is no event to wait for instead."""
         async with asyncio.timeout(_UNTIL_S):
             while True:
                 seen = await ask()
@@ -108,7 +108,7 @@ class ManagedCluster:
         return await self.service.check(self.request(target, strategy))
 
     async def refused(self, target: str, strategy: Strategy, rules: set[str]) -> tuple[Finding, ...]:
-        """Assert that exactly these rules block the upgrade, with complete findings. Return the findings."""
+        """Assert that exactly the given rules block the upgrade and that their findings are complete. Return them."""
         try:
             task = await self.service.upgrade(self.request(target, strategy))
         except RefusedError as error:
@@ -126,7 +126,7 @@ class ManagedCluster:
         return found
 
     async def passes(self, target: str, strategy: Strategy) -> None:
-        """Assert that no rule blocks the upgrade. Do not begin it, so that the next case can use the cluster."""
+        """Assert that no rule blocks the upgrade, without starting it, so that the next case can reuse the cluster."""
         report = await self.check(target, strategy)
         assert report.plan is not None, [str(one) for one in report.blocking]
 
@@ -136,13 +136,13 @@ class ManagedCluster:
         return task
 
     async def drive(self, observer: Callable[[Event], None] = lambda _event: None) -> None:
-        """Work on the cluster's tasks, as a server does."""
+        """Run the cluster's tasks as a server would."""
         await runner_of(self.service, observer).finish()
 
 
 @asynccontextmanager
 async def managed_cluster(real: RealCluster, **settings: float) -> AsyncIterator[ManagedCluster]:
-    """Yield the cluster behind a service that knows it as one of its own."""
+    """Register the cluster with a new service as a local cluster, and yield a wrapper for both."""
     home = Settings(home=real.home / "service", **settings)  # type: ignore[arg-type]  # pydantic checks them
     now = datetime.now(UTC)
     cluster = Cluster(

@@ -1,4 +1,4 @@
-"""A plugin for Elasticsearch that only knows the settings of mounted indices."""
+"""A stub Elasticsearch plugin that only registers the settings of mounted indices."""
 
 from __future__ import annotations
 

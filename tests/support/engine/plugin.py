@@ -1,4 +1,4 @@
-"""The smallest plugin that OpenSearch loads: a descriptor and a jar with one class, made without a compiler."""
+"""A minimal OpenSearch plugin: a descriptor and a JAR with one class, generated without a compiler."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ _JAVA_8 = 52
 
 
 def install(engine: Path, *, name: str, version: str) -> Path:
-    """Install the plugin like `opensearch-plugin install`. Return its folder."""
+    """Install the plugin as `opensearch-plugin install` would, and return its directory."""
     folder = engine / "plugins" / name
     folder.mkdir(parents=True)
     (folder / "plugin-descriptor.properties").write_text(
@@ -27,7 +27,10 @@ def install(engine: Path, *, name: str, version: str) -> Path:
 
 
 def _class_file() -> bytes:
-    """`public class TinyPlugin extends Plugin { public TinyPlugin() { super(); } }` (JVM specification, chapter 4)."""
+    """Return the Java class file of an empty plugin (JVM specification, chapter 4).
+
+    The equivalent source is `public class TinyPlugin extends Plugin { public TinyPlugin() { super(); } }`.
+    """
     pool = [
         _utf8(_CLASS),  # 1
         struct.pack(">BH", 7, 1),  # 2: this class

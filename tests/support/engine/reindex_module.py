@@ -1,4 +1,4 @@
-"""The engines' module `reindex`, which the archives of the tests lack. Its parts are Maven artifacts."""
+"""The `reindex` engine module, assembled from Maven artifacts because the test archives lack it."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _CLASSES = {
     EngineKind.ELASTICSEARCH: "org.elasticsearch.reindex.ReindexPlugin",
     EngineKind.OPENSEARCH: "org.opensearch.index.reindex.ReindexPlugin",
 }
-# The module can also read from another cluster, and does not start without a client for that.
+# The module supports reindexing from a remote cluster, and does not start without an HTTP client.
 _HTTP = (
     ("org.apache.httpcomponents", "httpclient", "4.5.14"),
     ("org.apache.httpcomponents", "httpcore", "4.4.16"),
@@ -28,7 +28,7 @@ _HTTP = (
 
 
 def images_with_reindex(home: Path, reference: str) -> Path:
-    """Return a folder of images with this one, as its full distribution has it: with `_reindex`."""
+    """Return an image directory in which the given image supports `_reindex`, as the full distribution does."""
     images = linked_images(home, reference)
     image = Catalogue(images).find(reference)
     add_reindex(ImageStore(images).engine_path(image.id), reference)
@@ -36,7 +36,7 @@ def images_with_reindex(home: Path, reference: str) -> Path:
 
 
 def add_reindex(folder: Path, reference: str) -> None:
-    """Install the module into an unpacked engine."""
+    """Install the reindex module into an unpacked engine."""
     engine, version = reference.split(":")
     module = folder / "modules" / "reindex"
     module.mkdir()

@@ -1,4 +1,4 @@
-"""Gives each node a snapshot directory that it shares with no other node, like the same path on separate hosts."""
+"""Per-node snapshot directories, which simulate a repository path that is not shared between hosts."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A secured node with a snapshot repository, and the commands of an operator who has adopted it."""
+"""An adopted, secured node with a snapshot repository, for testing the restore commands."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ Command = Callable[..., tuple[int, Any, str]]
 
 
 def paste_roles(printed: str, send: Callable[[str, str, object], Any]) -> None:
-    """Send the requests that `shardlift cluster role` has printed."""
+    """Send the requests that `shardlift cluster role` printed."""
     for request in printed.replace("CHOOSE-ONE", ACCOUNT[1]).split("\n\n"):
         method, path, body = request.split(maxsplit=2)
         send(method, f"/{path}", json.loads(body)).raise_for_status()
@@ -28,7 +28,7 @@ def paste_roles(printed: str, send: Callable[[str, str, object], Any]) -> None:
 
 @dataclass
 class Site:
-    """`name`: of the cluster in Shardlift."""
+    """An adopted cluster and the CLI commands that operate on it. `name` is the cluster's name in Shardlift."""
 
     name: str
     engine: str
@@ -41,7 +41,7 @@ class Site:
         return Application(self.cluster.call, self.engine)
 
     def run(self, *words: str, code: int = 0) -> Any:
-        """Return the JSON document with --json, and otherwise all output on one line."""
+        """Run a CLI command. Return the parsed JSON if --json is given, or else the output joined into one line."""
         found, out, err = self.shardlift(*words)
         assert found == code, f"{words}: {out}{err}"
         return out if "--json" in words else " ".join(f"{out} {err}".split())
@@ -68,7 +68,7 @@ class Site:
 def open_site(
     reference: str, name: str, backups: Path, tools: tuple[Command, pytest.MonkeyPatch], *, readonly: bool = False
 ) -> Iterator[Site]:
-    """Start and adopt a new node. `backups`: the directory of its repository, which outlives it."""
+    """Start and adopt a new node. `backups` is its snapshot repository directory, which outlives the node."""
     engine = reference.partition(":")[0]
     is_full = reference in {full_distribution.OPENSEARCH_2, full_distribution.ELASTICSEARCH_6}
 
@@ -76,7 +76,7 @@ def open_site(
         file = node.home / "config" / f"{engine}.yml"
         lifecycle = "indices.lifecycle.poll_interval: 1s\n" if reference == full_distribution.ELASTICSEARCH_6 else ""
         file.write_text(f"{file.read_text()}path.repo: [{backups}]\n{lifecycle}")
-        if (roles := node.home / "config" / "roles.yml").exists():  # a role in a file would hide the printed one
+        if (roles := node.home / "config" / "roles.yml").exists():  # it would shadow the printed role
             roles.write_text("")
 
     unpack = full_distribution.unpack if is_full else secured.unpack

@@ -27,7 +27,7 @@ BUCKET = "backups"
 KEYS = {"access_key": "test-access-key", "secret_key": "test-secret-key"}
 ENDPOINT, _FILER = "http://127.0.0.1:8333", "http://127.0.0.1:8888"
 NO_METADATA_LOOKUP = "-Daws.disableEc2Metadata=true"
-"""Without credentials, the AWS SDK would query the instance metadata service."""
+"""The JVM option that stops the AWS SDK from querying the instance metadata service when it has no credentials."""
 _PLUGIN = "org.opensearch.plugin", "repository-s3"
 _POLICY = """grant {
   permission java.net.SocketPermission "*", "connect";
@@ -38,7 +38,7 @@ _START_S = 300
 
 
 def add_plugin(images: Path, reference: str) -> None:
-    """Install the plugin in an image from `linked_images`. Only its jars are published, not its archive."""
+    """Install the S3 plugin in an image from `linked_images`. Only its JARs are published, not its archive."""
     version = reference.partition(":")[2]
     engine = ImageStore(images).engine_path(Catalogue(images).find(reference).id)
     plugin = engine / "plugins/repository-s3"
@@ -61,7 +61,10 @@ def add_plugin(images: Path, reference: str) -> None:
 
 @contextmanager
 def serving_bucket(directory: Path) -> Iterator[None]:
-    """Move this thread and its new children to a private network with an S3 server. Download everything else first."""
+    """Move this thread and its future children to a private network with an S3 server.
+
+    Download everything else that the test needs first.
+    """
     base.need("iproute2")
     program = base.complete(base.cache() / "seaweedfs", partial(install_package, "seaweedfs")) / "bin/weed"
     directory.mkdir()

@@ -1,4 +1,4 @@
-"""A real cluster that the unmodified SDK upgrades through a real server, which tests can kill at chosen moments."""
+"""Helpers that upgrade a real cluster with the unmodified SDK, through a server that tests can kill."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ async def stage_of(strategy: Strategy) -> AsyncIterator[Stage]:
 
 
 class Server:
-    """A server process that can kill itself. It starts again with the next call."""
+    """A server process that can kill itself at given events, and is restarted for the next request."""
 
     def __init__(self, stage: Stage) -> None:
         self._home = stage.settings.home
@@ -70,7 +70,7 @@ class Server:
         return json.loads(self._points.read_text())
 
     async def url(self) -> str:
-        """Return the server's address. Start the server if it does not run."""
+        """Start the server if it is not running, and return its URL."""
         if self._process is None or self._process.exitcode is not None:
             if self._process is not None:
                 self.deaths += 1
@@ -112,7 +112,7 @@ class Server:
 
 
 def _serve(home: Path, points: Path, log: Path) -> None:
-    """Run the server in a process of its own."""
+    """Run the server in the child process, with its output redirected to the log file."""
     with log.open("ab") as sink:
         for stream in (sys.stdout, sys.stderr):
             os.dup2(sink.fileno(), stream.fileno())
@@ -129,7 +129,7 @@ async def server_of(stage: Stage) -> AsyncIterator[Server]:
 
 
 class Sdk:
-    """The unmodified SDK, in threads because it blocks. It retries while the server restarts."""
+    """A wrapper that runs the unmodified, blocking SDK in threads and retries while the server restarts."""
 
     def __init__(self, stage: Stage, server: Server) -> None:
         self._stage, self._server = stage, server
@@ -177,11 +177,11 @@ class Sdk:
 
 
 async def followed(stage: Stage, sdk: Sdk) -> str:
-    """Poll until the task ends. Compare each answer with the earlier ones, and with the nodes."""
+    """Poll until the task ends, checking each response against earlier responses and the nodes' actual versions."""
     completed: set[str] = set()
     latest: dict[tuple[str, int], tuple[str, str]] = {}
     async with ClusterClient(stage.urls) as client:
-        while True:  # the test has a time limit
+        while True:  # bounded by the test's timeout
             task = await sdk.detail()
             rows = task.current_node_detail
             assert [row.order for row in rows] == ORDERS
@@ -219,7 +219,7 @@ NOTHING_LEFT = {"persistent": {}, "transient": {}, "voting": []}
 
 
 def effects_of(stage: Stage) -> Counter[tuple[str, str]]:
-    """Count (node, effect) in each host's own log, without the creation of the cluster."""
+    """Count the (node, operation) pairs in the host logs, excluding the creation of the cluster."""
     out: Counter[tuple[str, str]] = Counter()
     for log in Path(stage.settings.nodes_path).glob("*/*/host.log"):
         lines = [json.loads(line) for line in log.read_text().splitlines()]
@@ -234,7 +234,7 @@ async def processes(stage: Stage) -> dict[str, ProcessSeen | None]:
 
 
 def assert_served(seen: Probed[str]) -> None:
-    """Assert that no document is lost or doubled, and that no call failed on all nodes."""
+    """Assert that no document was lost or duplicated, and that no request failed on every node."""
     assert seen.result == "SUCCESS"
     assert seen.verified.good, seen.verified
     assert seen.loaded_found == seen.loaded

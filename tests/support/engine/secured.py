@@ -1,8 +1,8 @@
-"""Secured clusters that no part of Shardlift has created: certificates, passwords and nodes by a plain script.
+"""Clusters with TLS and passwords that are set up by a plain script, independently of Shardlift.
 
-It needs root, because each node runs as the user `nobody`: engines refuse to run as root. As a program, it does one
-action on one node, as an operator's playbook wants it:
-`python -m tests.support.engine.secured start NODE-FOLDER ENGINE`.
+Requires root in order to run each node as the user `nobody`, because engines refuse to run as root. When run as a
+script, this module performs one action on one node, as an operator's playbook would:
+`python -m tests.support.engine.secured start NODE-DIRECTORY ENGINE`.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ LOGIN = ("lift", "Upgrade-horse-7")
 
 @dataclass
 class SecuredNode:
-    """One node: its folder and its address. The folder has a link to its engine, and the pid of its process."""
+    """A node's name, address and directory. The directory contains a link to the engine and a PID file."""
 
     name: str
     address: str
@@ -58,7 +58,7 @@ class SecuredNode:
 
     @property
     def process(self) -> psutil.Process | None:
-        """Its process while it runs."""
+        """The node's process, or None if it is not running."""
         try:
             process = psutil.Process(int((self.home / "pid").read_text()))
             return process if process.status() != psutil.STATUS_ZOMBIE else None
@@ -68,7 +68,10 @@ class SecuredNode:
 
 @dataclass
 class SecuredCluster:
-    """TLS on both layers, the administrator ADMIN, and LOGIN with the role that `shardlift cluster role` prints."""
+    """A cluster with TLS on the HTTP and transport layers, and two accounts.
+
+    `ADMIN` is the administrator. `LOGIN` has the role that `shardlift cluster role` prints.
+    """
 
     folder: Path
     authority: Authority
@@ -85,11 +88,11 @@ def fetch(group: str, name: str, version: str, packaging: str) -> Path:
 
 
 def unpack(reference: str, folder: Path) -> Path:
-    """Copy the engine of a test archive, and a Java, to a folder that every user can read."""
+    """Copy the engine from a test archive, together with a Java runtime, to a world-readable directory."""
     engine, image = unpack_engine(reference, folder), Catalogue(shared_images()).find(reference)
     if image.java_module is None:
-        shutil.copytree(JAVA_HOME, engine / "jdk", symlinks=True)  # other users cannot read ours
-    else:  # ours is too small
+        shutil.copytree(JAVA_HOME, engine / "jdk", symlinks=True)  # other users cannot read the original
+    else:  # the default runtime lacks a required module
         (engine / "jdk").symlink_to(needs.java(reference).home)
     if image.engine is EngineKind.ELASTICSEARCH and image.version.major > 7:  # the plugin does not compile for 7
         add_analysis(engine, engine / "jdk")
@@ -97,9 +100,9 @@ def unpack(reference: str, folder: Path) -> Path:
 
 
 def unpack_engine(reference: str, folder: Path) -> Path:
-    """Copy the engine of a test archive, with its security plugin.
+    """Copy the engine from a test archive, including its security plugin.
 
-    Its files are links to those that all tests share: replace them, never change them.
+    The files are hard links that all tests share, so replace them instead of modifying them in place.
     """
     images = shared_images()
     store, image = ImageStore(images), Catalogue(images).find(reference)
@@ -117,7 +120,7 @@ def _add_security(engine: Path) -> None:
     plugin.mkdir(parents=True)
     with zipfile.ZipFile(fetch("org.opensearch.plugin", plugin.name, f"{engine.name}.0", "zip")) as archive:
         archive.extractall(plugin)
-    # From 3.4 on, it extends a module that the test archive lacks. It works without it, but needs its library.
+    # Since 3.4, the plugin extends a module that the test archive lacks. It only needs that module's library.
     descriptor = plugin / "plugin-descriptor.properties"
     descriptor.write_text(re.sub("(?m)^extended.plugins=.*", "extended.plugins=", descriptor.read_text()))
     if not list(plugin.glob("commons-collections4-*.jar")):
@@ -125,9 +128,10 @@ def _add_security(engine: Path) -> None:
 
 
 def add_analysis(engine: Path, java: Path) -> Path:
-    """Install a plugin for Elasticsearch's security index. Without it, the test archive cannot create API keys.
+    """Install the analysis plugin that Elasticsearch's security index requires.
 
-    Eclipse's compiler is one jar, and runs on the engine's own Java. So no machine needs a JDK.
+    Without it, the test archive cannot create API keys. The Eclipse compiler is a single JAR that runs on the engine's
+    own Java, so no JDK is needed.
     """
     plugin, compiler = engine / "plugins" / "email-analysis", fetch("org.eclipse.jdt", "ecj", "3.42.0", "jar")
     libraries = ":".join(map(str, (engine / "lib").glob("*.jar")))
@@ -193,7 +197,7 @@ def _configure(node: SecuredNode, engine: Path, names: list[str], addresses: lis
     file = config / ("opensearch.yml" if is_opensearch else "elasticsearch.yml")
     file.write_text("".join(f"{key}: {value}\n" for key, value in lines.items()))
     install(node, engine)
-    if not is_opensearch:  # users and roles in files need no index
+    if not is_opensearch:  # file-based users and roles need no security index
         logins = {ADMIN: "superuser", LOGIN: "shardlift"}
         (config / "users").write_text("".join(f"{user}:{bcrypt(secret)}\n" for user, secret in logins))
         (config / "users_roles").write_text("".join(f"{role}:{user}\n" for (user, _), role in logins.items()))
@@ -203,7 +207,7 @@ def _configure(node: SecuredNode, engine: Path, names: list[str], addresses: lis
 
 
 def install(node: SecuredNode, engine: Path) -> None:
-    """Give the stopped node this engine and its files for Java and logs, as a package does."""
+    """Install the engine and its JVM and logging configuration on a stopped node, as a package would."""
     java = (engine / "config" / "jvm.options").read_text().replace("logs/", f"{node.home}/logs/")
     kept = [line for line in java.splitlines() if "jdk.incubator.vector" not in line]
     (node.home / "config" / "jvm.options").write_text("\n".join(kept) + "\n")
@@ -216,13 +220,13 @@ def install(node: SecuredNode, engine: Path) -> None:
 def bcrypt(secret: str) -> str:
     with warnings.catch_warnings():
         warnings.simplefilter("ignore", DeprecationWarning)
-        import crypt  # noqa: PLC0415  (Python 3.13 has none)
+        import crypt  # noqa: PLC0415  (removed in Python 3.13)
 
     return crypt.crypt(secret, f"$2a$10${secrets.token_hex(11)}")
 
 
 def start(node: SecuredNode) -> None:
-    """Start the node's process as `nobody`, and return at once."""
+    """Start the node's process as `nobody`, without waiting for it to be ready."""
     if node.process is not None:
         return
     engine = (node.home / "engine").resolve()
@@ -243,7 +247,7 @@ def start(node: SecuredNode) -> None:
 
 
 def stop(node: SecuredNode) -> None:
-    """End the node's process, and wait for it."""
+    """Stop the node's process and wait for it to exit."""
     process = node.process
     for number in (signal.SIGTERM, signal.SIGKILL):
         if process is None:
@@ -257,7 +261,7 @@ def stop(node: SecuredNode) -> None:
 
 
 def _initialize(cluster: SecuredCluster, engine: Path) -> None:
-    """Write the security configuration into the cluster: an administrator, and LOGIN with the role that it needs."""
+    """Upload the initial security configuration, which contains the administrator account."""
     tools, certs, conf = engine / "plugins/opensearch-security/tools", cluster.folder / "certs", cluster.folder / "conf"
     environment = {"PATH": "/usr/bin:/bin", "OPENSEARCH_JAVA_HOME": str(engine / "jdk")}
 
@@ -298,10 +302,11 @@ def secured_cluster(
     before_start: Callable[[SecuredNode], None] = lambda _node: None,
     unpack: Callable[[str, Path], Path] = unpack,
 ) -> Iterator[SecuredCluster]:
-    """Boot the cluster, with the users ADMIN and LOGIN. In the end, its processes and files are gone.
+    """Start a cluster with the `ADMIN` and `LOGIN` accounts. Remove its processes and files on exit.
 
-    `upgrades`: LOGIN may upgrade it, and not only read. `before_start`: may change the files of each node.
-    `unpack`: provides the engine.
+    `upgrades`: give `LOGIN` permission to upgrade the cluster, instead of read-only access.
+    `before_start`: a hook that can modify each node's files.
+    `unpack`: a function that provides the engine.
     """
     needs.root()  # the nodes run as another user
     folder = Path(tempfile.mkdtemp(prefix="shardlift-secured-"))
@@ -344,7 +349,7 @@ def secured_cluster(
 
 
 def _listen(cluster: SecuredCluster) -> None:
-    """Wait until the first node answers at all. Without its configuration, the plugin answers 503."""
+    """Wait until the first node returns any response. The security plugin returns 503 until it is configured."""
     end_s = time.monotonic() + _BOOT_S
     while time.monotonic() < end_s:
         with suppress(httpx.HTTPError):
@@ -356,7 +361,7 @@ def _listen(cluster: SecuredCluster) -> None:
 
 
 def main(action: str, home: str, engine: str) -> None:
-    """Do one action on one node."""
+    """Stop a node, install an engine on it, or start it."""
     node = SecuredNode(Path(home).name, "", Path(home))
     {"stop": lambda: stop(node), "install": lambda: install(node, Path(engine)), "start": lambda: start(node)}[action]()
 

@@ -1,4 +1,4 @@
-"""What tests of real upgrades share: a server that they can kill, and a client that watches the cluster."""
+"""Helpers for real upgrade tests: a server that can be killed, and a client that monitors the cluster."""
 
 from __future__ import annotations
 
@@ -24,7 +24,10 @@ _START_S = 300
 
 
 class Server:
-    """`shardlift serve` on a home, which a test can kill. `points`: where it kills itself (`crashing_serve.py`)."""
+    """A `shardlift serve` process that a test can kill.
+
+    `points`: the file that lists the events at which the server kills itself (see `crashing_serve.py`).
+    """
 
     def __init__(self, home: Path, points: Path | None = None) -> None:
         self.home = home
@@ -33,7 +36,10 @@ class Server:
             self._words = ("tests.support.engine.crashing_serve", str(home), str(points))
 
     def start(self) -> None:
-        """Wait until it listens. Until then, each command would open the home itself, which is slow."""
+        """Start the server and wait until it is listening.
+
+        Until then, each command would open the state directory itself, which is slow.
+        """
         with (self.home / "server.log").open("a") as log:
             self.process = subprocess.Popen(
                 (sys.executable, "-m", *self._words),
@@ -59,9 +65,10 @@ class Server:
 
 @asynccontextmanager
 async def probed(urls: Sequence[str], ca: Path, *, after: Sequence[str] = ()) -> AsyncIterator[None]:
-    """Write to the index `books`, and search. In the end, no request has failed, and every write is on every copy.
+    """Write to and search the `books` index in the background.
 
-    `after`: the URLs of the nodes in the end, if some have moved.
+    On exit, assert that no request failed and that every write is on every shard copy. `after` gives the final node
+    URLs if some nodes have moved.
     """
     async with ClusterClient(urls, login=ADMIN, tls=trusting(ca)) as client:
         probe, over = Probe(client, ["books"], RATES), asyncio.Event()

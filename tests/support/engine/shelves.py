@@ -1,4 +1,4 @@
-"""The documents of a cluster that rolls back: what it has before its upgrade, and what happens to them afterwards."""
+"""Test data for rollbacks: the documents that exist before the upgrade, and the changes made after it."""
 
 from __future__ import annotations
 
@@ -13,7 +13,10 @@ _COUNT = 600
 
 
 class Shelves:
-    """Indices with a copy of each shard on each node. `client` knows the address of the cluster, and its login."""
+    """Test indices that have a copy of each shard on every node.
+
+    `client` must be configured with the cluster's URL and credentials.
+    """
 
     def __init__(self, client: httpx.Client) -> None:
         self._client = client
@@ -24,7 +27,7 @@ class Shelves:
         return answer.json()
 
     def fill(self) -> None:
-        """Write segments with deleted documents, and some documents that only the translog has."""
+        """Create segments that contain deleted documents, and leave some documents only in the translog."""
         for index in ("shelf-changed", "shelf-deleted"):
             self._create(index)
             self._write(index, range(_COUNT), "first")
@@ -32,7 +35,7 @@ class Shelves:
             self._write(index, range(0, _COUNT, 7), "second")
 
     def change(self) -> None:
-        """Overwrite, add and delete documents, merge all segments away, delete an index, and create one."""
+        """Overwrite, add and delete documents, force a merge, delete one index and create another."""
         self._write("shelf-changed", range(0, 2 * _COUNT, 2), "newer")
         self._bulk("shelf-changed", [{"delete": {"_id": at}} for at in range(99)])
         self.call("POST", "/shelf-changed/_refresh")
@@ -43,8 +46,8 @@ class Shelves:
         self._write("shelf-new", range(9), "newer")
 
     def documents(self, indices: str = "shelf-*") -> dict[tuple[str, str], tuple[object, ...]]:
-        """Return each document with its source, version and sequence number. All nodes must have the same."""
-        checked = "*,-security-auditlog-*"  # the audit log of the demo security has a replica, even on a single node
+        """Return each document's source, version and sequence number, and assert that all nodes agree."""
+        checked = "*,-security-auditlog-*"  # the demo audit log has a replica, even on a single node
         self.call("GET", f"/_cluster/health/{checked}?wait_for_status=green&wait_for_events=languid&timeout=120s")
         self.call("POST", f"/{indices}/_refresh")
         search = {"size": 10_000, "version": True, "seq_no_primary_term": True}

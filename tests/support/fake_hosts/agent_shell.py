@@ -1,4 +1,4 @@
-"""Run parts of the host agent on a host that a test makes: a folder, and small programs in the place of the host's."""
+"""A harness that runs host agent functions in a temporary directory, with stubs for the host's programs."""
 
 from __future__ import annotations
 
@@ -16,9 +16,10 @@ _NOBODY = 65534
 
 
 class AgentShell:
-    """A shell with all functions of the agent. `folder` has what a test writes, and the functions may write there.
+    """A shell in which all of the host agent's functions are defined.
 
-    It never runs as root, so a mistake in a test harms nothing. `as_engine` needs no other user then.
+    `folder` holds the test's files, and the functions can write to it. The shell never runs as root, so a faulty test
+    cannot damage the machine, and `as_engine` does not need to switch users.
     """
 
     def __init__(self, folder: Path) -> None:
@@ -34,11 +35,11 @@ class AgentShell:
         return path
 
     def program(self, name: str, script: str) -> None:
-        """Put a program in the place of the host's. It knows the folder as $HOST."""
+        """Replace a host program with a stub script. $HOST is set to the test directory."""
         self.write(f"bin/{name}", f"#!/bin/sh\n{script}\n", 0o755)
 
     def run(self, script: str) -> str:
-        """Return what the script prints. It knows the folder as $HOST, and may call each function of the agent."""
+        """Run a script that can call any agent function, and return its output. $HOST is set to the test directory."""
         before = f"HOST={self.folder} PATH={self.folder}/bin:$PATH STATE={self.folder}/state PACKAGES=$STATE/packages\n"
         before += "export HOST\nuser=root group=root KEPT=$HOST/kept REPLACED=$HOST/replaced\n"
         file = self.write("agent", f"{self._start}\n{before}{script}\n")
@@ -63,7 +64,10 @@ class AgentShell:
 
 @contextmanager
 def agent_shell() -> Iterator[AgentShell]:
-    """A host of its own. Its folder is not below pytest's, which only the user of the tests can enter."""
+    """Yield an agent shell in a temporary directory.
+
+    The directory is outside pytest's temporary directory, which only the user who runs the tests can access.
+    """
     folder = Path(tempfile.mkdtemp(prefix="shardlift-agent-"))
     folder.chmod(0o755)
     try:

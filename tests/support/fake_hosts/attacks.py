@@ -1,7 +1,7 @@
-"""Attacks by an engine's user: it puts links, FIFOs and other traps into its own folders.
+"""Simulated attacks in which the engine's user plants links, FIFOs and other traps in its own directories.
 
-An engine may be taken over. Its user owns `config`, `data`, `logs` and `run/tmp` of its node, and `snapshots` of its
-cluster. Shardlift works there as root. `TRAPS` has the traps in names that Shardlift uses.
+An engine can be compromised. Its user owns the node's `config`, `data`, `logs` and `run/tmp` directories and the
+cluster's `snapshots` directory, in which Shardlift works as root. `TRAPS` lists the traps at paths that Shardlift uses.
 """
 
 from __future__ import annotations
@@ -34,19 +34,25 @@ _TRAPPED = {
         *("../snapshots/file", "../snapshots/run"),
     ),
 }
-"""Names by what they are for. A trap in one can end a step before the next name, unless no step uses both."""
+"""The paths to attack, grouped by purpose.
+
+A trap at one path can abort a step before it reaches the next, so paths can share a group only if no step uses both.
+"""
 _LOCKS = {
     "data/node.lock": (*_TO_LOCKS, "FIFO"),
     "data/nodes": ("link to a folder", "FIFO"),
     "data/nodes/0": ("link to a folder", "FIFO"),
     "data/nodes/0/node.lock": (*_TO_LOCKS, "FIFO"),
 }
-"""Names that decide whether a node runs, with their traps. `tests/flows/hosts/test_data_lock.py` has the others."""
+"""The paths that show whether a node is running, and their traps.
+
+`tests/flows/hosts/test_data_lock.py` covers the other traps.
+"""
 
 
 @dataclass(frozen=True)
 class Outside:
-    """What the engine's user must never reach: a secret, a folder, and a daemon with its lock. All belong to root."""
+    """Root-owned resources that the engine's user must never reach: a secret, a directory, and a daemon with a lock."""
 
     folder: Path
     daemon: subprocess.Popen[bytes]
@@ -60,7 +66,7 @@ class Outside:
         return self.folder / "daemon.lock"
 
     def state(self) -> dict[str, object]:
-        """Everything that an attack could change: content, owner, mode, and whether the daemon lives."""
+        """Return everything that an attack could change: file contents, owners, modes and the daemon's status."""
         seen: dict[str, object] = {"daemon ended": self.daemon.poll()}
         for path in sorted(self.folder.rglob("*")):
             status = path.lstat()
@@ -71,12 +77,12 @@ class Outside:
 
 @contextmanager
 def outside(folder: Path) -> Iterator[Outside]:
-    """Make the things to protect in a new folder. The daemon ends with the context."""
+    """Create the protected resources in a new directory. The daemon is killed when the context exits."""
     (folder / "precious").mkdir(parents=True)
     (folder / "precious" / "file").write_text(SECRET)
     (folder / "precious" / "node.lock").write_text(SECRET)
     for file in (folder / "precious").iterdir():
-        file.chmod(0o644)  # so that a lost right is seen, whatever the umask is
+        file.chmod(0o644)  # so that a removed permission is detected under any umask
     (folder / "secret").write_text(SECRET)
     (folder / "secret").chmod(0o600)
     (folder / "daemon.lock").touch(mode=0o644)
@@ -86,7 +92,7 @@ def outside(folder: Path) -> Iterator[Outside]:
 
 @contextmanager
 def locked(*files: Path) -> Iterator[subprocess.Popen[bytes]]:
-    """A daemon of root that holds locks on these files."""
+    """Run a root-owned daemon that holds locks on the given files."""
     with subprocess.Popen([sys.executable, "-c", _HOLDS_A_LOCK, *files], stdout=subprocess.PIPE) as daemon:
         try:
             assert daemon.stdout is not None
@@ -97,7 +103,7 @@ def locked(*files: Path) -> Iterator[subprocess.Popen[bytes]]:
 
 
 def _socket(place: Path, _: Outside) -> None:
-    # The path of a socket is short, so it is bound from its own folder.
+    # Socket paths have a short length limit, so bind through a descriptor of the parent directory.
     with socket.socket(socket.AF_UNIX) as made:
         made.bind(f"/proc/self/fd/{(folder := os.open(place.parent, os.O_RDONLY))}/{place.name}")
         os.close(folder)
@@ -125,24 +131,24 @@ TRAPS = {
     f"{what}: {kind}": (names, kind) for what, names in _TRAPPED.items() for kind in PLANTS if kind not in _TO_LOCKS
 }
 TRAPS |= {f"{name}: {kind}": ((name,), kind) for name, kinds in _LOCKS.items() for kind in kinds}
-"""The names that are trapped at once, and the kind of the trap."""
+"""For each test case, the paths to attack together and the kind of trap."""
 
 
 def plant(root: Path, name: str, kind: str, out: Outside, uid: int) -> None:
-    """Put the trap at this name of the node's folder `root`, in place of what is there, as the engine's user would."""
+    """Replace a path in the node directory `root` with a trap, as the engine's user could."""
     place = root / name
     missing = [parent for parent in (place.parent, *place.parent.parents) if not parent.exists()]
     place.parent.mkdir(parents=True, exist_ok=True)
     if place.exists() or place.is_symlink():
         place.rename(place.with_name(f"{place.name}.was"))
     PLANTS[kind](place, out)
-    inside = () if place.is_symlink() else place.rglob("*")  # behind a link, all belongs to root
+    inside = () if place.is_symlink() else place.rglob("*")  # a link's target stays owned by root
     for made in (*missing, *(() if kind.startswith("hard link") else (place, *inside))):
         os.chown(made, uid, uid, follow_symlinks=False)
 
 
 def release(root: Path) -> bool:
-    """Release every process that waits at a FIFO below `root`. Return whether there was one."""
+    """Unblock every process that is waiting on a FIFO under `root`. Return whether there was one."""
     waited = False
     for path in root.rglob("*"):
         if path.is_fifo():

@@ -1,4 +1,4 @@
-"""An authority that signs certificates for tests."""
+"""A certificate authority for tests."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ _USES = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsage
 
 @dataclass
 class Authority:
-    """Writes its own certificate to ca.pem, and those that it signs beside it."""
+    """A test CA that writes its own certificate to ca.pem and issued certificates to the same directory."""
 
     folder: Path
 
@@ -48,7 +48,7 @@ class Authority:
         *,
         name: str = "*.example.org",
     ) -> TlsFiles:
-        """Sign a certificate for this address and this DNS name."""
+        """Issue a certificate for the given IP address and DNS name."""
         key = ec.generate_private_key(ec.SECP256R1())
         addresses = [x509.IPAddress(ip_address(address))] if address else []
         names = x509.SubjectAlternativeName([*addresses, x509.DNSName(name)])
@@ -74,7 +74,7 @@ class Authority:
 
 
 def trusting(authority: Path) -> ssl.SSLContext:
-    """Return the context of a client that accepts certificates of this authority, with every version of Python."""
+    """Return a client SSL context that trusts the given CA on every Python version."""
     context = ssl.create_default_context(cafile=authority)  # without the system's CAs, which are slow to load
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     return context

@@ -1,4 +1,4 @@
-"""Engines and Javas that are shell scripts: real files and real processes, without an archive's weight."""
+"""Fake engines and JVMs written as shell scripts, which provide real files and processes without a large archive."""
 
 from __future__ import annotations
 
@@ -31,13 +31,13 @@ echo "user: $(id -u)"
 env | sort
 exec sleep 300
 """
-"""An engine that prints what it was given and then lives until it is ended."""
+"""A fake engine that prints its arguments, user and environment, and then runs until it is stopped."""
 
 STUBBORN = "#!/bin/sh\ntrap '' TERM\necho ready\nwhile :; do sleep 300 & wait; done\n"
-"""One that does not end on SIGTERM."""
+"""A fake engine that ignores SIGTERM."""
 
 PARENT = "#!/bin/sh\nsleep 300 &\necho child $!\nwait\n"
-"""One that serves from a child, as Elasticsearch 8 does, but does not end it."""
+"""A fake engine that serves from a child process, like Elasticsearch 8, but does not terminate the child."""
 
 BY_HAND = """
 import fcntl, os, signal, subprocess, sys, time
@@ -51,15 +51,17 @@ child = subprocess.Popen(["sleep", "300"], stdout=subprocess.DEVNULL)
 print(child.pid, flush=True)
 time.sleep(300)
 """
-"""For `python -c BY_HAND LOCK FOLDER`: what a person starts, as the user that owns the folder. It holds the lock on its
-data, as engines do, and has a child."""
+"""A fake engine that an operator starts manually: `python -c SCRIPT LOCK DIRECTORY`.
+
+It runs as the owner of the directory, holds the data lock as real engines do, and has a child process.
+"""
 
 FAILS = "#!/bin/sh\necho 'Unrecognized VM option UseMagicGC'\nexit 1\n"
 
 
 @contextmanager
 def open_home() -> Iterator[Path]:
-    """A home that other users can reach: nodes run as another user when the tests run as root."""
+    """Yield a world-readable state directory, because nodes run as another user when the tests run as root."""
     home = Path(tempfile.mkdtemp(prefix="shardlift-test-"))
     home.chmod(0o755)
     try:
@@ -69,11 +71,11 @@ def open_home() -> Iterator[Path]:
 
 
 def make_java(home: Path, version: str, *, modules: str = "java.base") -> Path:
-    """A folder that looks like a Java of this version."""
+    """Create a fake Java installation of the given version."""
     (home / "bin").mkdir(parents=True)
     java = home / "bin" / "java"
     java.write_text("#!/bin/sh\nexit 0\n")
-    for path in (home, home / "bin", java):  # whatever the umask, the engine's user must reach it
+    for path in (home, home / "bin", java):  # accessible to the engine's user under any umask
         path.chmod(0o755)
     (home / "release").write_text(f'JAVA_VERSION="{version}"\nMODULES="{modules}"\n')
     return home
@@ -87,7 +89,7 @@ def make_archive(
     script: str = RUNS,
     extra: dict[str, str] | None = None,
 ) -> Path:
-    """A zip laid out like an engine's."""
+    """Create a zip file with the layout of an engine distribution."""
     top = f"{engine}-{version}"
     files = {
         f"bin/{engine}": script,
@@ -142,9 +144,10 @@ def make_node(name: str = "n1", *, roles: tuple[str, ...] = (), address: str = "
 
 
 class FakeHost:
-    """A home with two fake images, unpacked, and a driver on it.
+    """A state directory with two unpacked fake images and a local driver.
 
-    With an empty `node_user`, root makes a system user for the cluster. Delete the node then, or the user stays.
+    If `node_user` is empty and the tests run as root, the driver creates a system user for the cluster. The test must
+    then delete the node to remove that user.
     """
 
     def __init__(self, home: Path, *, script: str = RUNS, target_script: str = RUNS, node_user: str = "nobody") -> None:
@@ -167,7 +170,7 @@ class FakeHost:
         await self.driver.create(self.node, self.source, seeds=(self.node,), heap_mib=256)
 
     def tree(self) -> dict[str, str]:
-        """Every file of the node with its content, links with their target, without the log of when."""
+        """Return the node's files with their contents and its links with their targets, except the host log."""
         out: dict[str, str] = {}
         for path in sorted(self.root.rglob("*")):
             name = str(path.relative_to(self.root))

@@ -18,14 +18,14 @@ def host() -> Iterator[FakeHost]:
 
 
 async def edit(host: FakeHost) -> None:
-    """What an owner does to a node's configuration, and some data."""
+    """Edit the node's configuration as an operator might, and add some data."""
     config = host.root / "config"
     (config / "jvm.options").write_text((config / "jvm.options").read_text().replace("9-:", "#9-:") + "-Dmine=1\n")
     (config / "jvm.options.d").mkdir()
     (config / "jvm.options.d" / "own.options").write_text("-Xlog:safepoint\n")
     (config / "opensearch.keystore").write_text("secret")
     for path, mode in (("jvm.options.d", 0o755), ("jvm.options.d/own.options", 0o644), ("opensearch.keystore", 0o644)):
-        (config / path).chmod(mode)  # whatever the umask, the engine can read them
+        (config / path).chmod(mode)  # readable by the engine under any umask
     with (config / "opensearch.yml").open("a") as yml:
         yml.write("node.roles: [master]  # ours\ngateway.expected_nodes: 3\nindices.recovery.max_bytes_per_sec: 1mb\n")
     (host.root / "data" / "indices").write_text("rows")

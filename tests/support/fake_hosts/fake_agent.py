@@ -1,4 +1,4 @@
-"""A fake of the host agent, for tests of what Shardlift makes of its answers."""
+"""A fake host agent, for testing how Shardlift handles the agent's responses."""
 
 from __future__ import annotations
 
@@ -13,16 +13,16 @@ from tests.support.clusters.observations import CLUSTER
 
 
 class FakeAgent:
-    """Gives the answers of a verb one after the other, and repeats the last one. An error is raised.
+    """A fake agent that returns each command's scripted responses in order and then repeats the last one.
 
-    A function gets the words of the call, and returns the answer.
+    A response that is an exception is raised. A response that is a function is called with the command's arguments.
     """
 
     def __init__(self, **answers: list[object]) -> None:
         self.answers = answers
         self.patient = self
         self.asked: list[tuple[str, ...]] = []
-        self.options: list[dict[str, object]] = []  # of each call in `asked`
+        self.options: list[dict[str, object]] = []  # the keyword arguments of each call in `asked`
 
     def __getattr__(self, verb: str) -> Any:
         async def call(*words: str, **options: object) -> object:
@@ -41,7 +41,7 @@ class FakeAgent:
 
 
 def remote(folder: Path, **answers: list[object]) -> tuple[FakeAgent, RemoteHosts]:
-    """Return an agent with these answers, and the hosts of CLUSTER, which all have this agent."""
+    """Return a fake agent with the given responses, and the hosts of `CLUSTER`, which all use that agent."""
     nodes = tuple(replace(node, image_id="opensearch:2.19.4") for node in CLUSTER.nodes)
     agent, units = FakeAgent(**answers), {node.name: "opensearch.service" for node in nodes}
     return agent, RemoteHosts(nodes, units, lambda _address: agent, Catalogue(folder), ImageStore(folder))  # type: ignore[arg-type,return-value]

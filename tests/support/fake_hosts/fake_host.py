@@ -1,7 +1,7 @@
-"""A host on which the commands that Shardlift prints run without harm: a folder with stand-ins for all programs.
+"""A directory with stub programs, in which the commands that Shardlift prints can run safely.
 
-Its package behaves like the vendors': it starts the engine during the installation unless systemd refuses, removes a
-hold, and keeps edited files.
+The stub package behaves like the vendors' packages: it starts the engine during installation unless the unit is masked,
+removes a hold, and preserves edited files.
 """
 
 from __future__ import annotations
@@ -10,11 +10,12 @@ import shutil
 import subprocess
 from pathlib import Path
 
-# Somebody has edited it with an editor that ends no last line.
+# An edited file without a trailing newline.
 OLD_OPTIONS = "-Xms31g\n-Xmx31g\n-Dmine=1\n18-:-Djava.security.manager=allow"
 NEW_OPTIONS = "-Xms31g\n-Xmx31g\n-Dmine=1\n21-:-javaagent:agent/opensearch-agent.jar\n"
 _REAL = ("bash", "cat", "cp", "ls", "mkdir", "mv", "rm", "sed", "touch")
-# $HOST: the folder. Files in it are its state, and `log` has each call. `sources` has what can be downloaded.
+# $HOST is the directory that holds the host's state. The file `log` records each call, and the file `sources` lists
+# what can be downloaded.
 _STAND_IN = r"""#!/bin/bash
 name=${0##*/}
 test "$name" != sudo || exec "$@"
@@ -44,7 +45,7 @@ esac
 
 
 class FakeHost:
-    """`sources`: the packages and files that it can download."""
+    """A fake host with stub package managers. `sources` lists the packages and files that it can download."""
 
     def __init__(self, folder: Path, *sources: str) -> None:
         self.folder, self._programs = folder, folder / "bin"
@@ -67,7 +68,10 @@ class FakeHost:
         file.chmod(0o755)
 
     def run(self, line: str) -> int:
-        """Run a line as a person would paste it. It sees only this folder, and its programs. Return the exit code."""
+        """Run a command line as if an operator had pasted it, and return the exit code.
+
+        The command sees only this host's directory and programs.
+        """
         for part in ("/etc/", "/usr/share/", "/var/cache/"):
             line = line.replace(part, f"{self.folder}{part}")
         found = {"PATH": str(self._programs), "HOST": str(self.folder)}

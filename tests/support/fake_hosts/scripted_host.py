@@ -9,7 +9,10 @@ from shardlift.hosts.protocol import Completed
 
 
 class FakeHost:
-    """Answers `as_root` by the first pattern that the command contains, or else like a shell without that command."""
+    """A fake host that responds to `as_root` with the first response whose key occurs in the command.
+
+    Any other command fails with "command not found".
+    """
 
     name = "h1"
 
@@ -18,7 +21,7 @@ class FakeHost:
         self.commands: list[Sequence[str]] = []
 
     async def run(self, argv, *, stdin=b"", timeout_s):
-        """Respond to the search for missing programs, the only command that does not run as root. None is missing."""
+        """Report that no program is missing. That check is the only command that does not run as root."""
         assert any("absent" in word for word in argv), argv
         return Completed(0, b"", "")
 

@@ -1,4 +1,4 @@
-"""Find the programs that a shell script runs. This understands the style of the host agent, not every script."""
+"""A parser that finds the programs that a shell script runs. It only supports the host agent's coding style."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from collections.abc import Iterator
 _BUILTINS = """break case cd command continue done echo esac eval exit export false fi for kill local printf pwd read
     return set shift test trap true umask unset wait"""
 _KEYWORDS = {"if", "then", "elif", "else", "while", "until", "do", "exec"}
-# These run their first argument that is a plain name.
+# Wrappers that run the first of their arguments that is a plain name.
 _WRAPPERS = """as_engine as_future as_visitor as_writer env in_copy nohup nsenter patient setsid timeout unshare within
     xargs"""
 _NAME = re.compile(r"[a-z][a-z0-9_-]*")

@@ -1,4 +1,4 @@
-"""Machines that speak the real SSH protocol in this process, and run commands in folders of their own."""
+"""In-process SSH servers that each run commands in their own directory."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ from typing import Any
 
 import asyncssh
 
-PASSWORD = "correct horse"  # the one that the fake sudo accepts
-# The file `sudoers` has one word. `changed`: someone allowed the command without a password a moment ago.
+PASSWORD = "correct horse"  # accepted by the fake sudo
+# The file named sudoers holds the mode. In the mode `changed`, passwordless sudo has just been allowed.
 _SUDO = f"""#!/bin/sh
 while [ $# -gt 0 ]; do
     case $1 in
@@ -40,7 +40,7 @@ done
 
 
 class Machine(asyncssh.SSHServer):
-    """One sshd. It accepts the key `authorized` of any user."""
+    """An SSH server that accepts the authorized key for any user."""
 
     def __init__(self, folder: Path, address: str) -> None:
         self.folder = folder
@@ -64,7 +64,7 @@ class Machine(asyncssh.SSHServer):
         return file.read_text().splitlines() if file.exists() else []
 
     async def start(self, authorized: Path, key: asyncssh.SSHKey) -> None:
-        """Listen at the same port as before, or at any free one."""
+        """Start listening on the previous port, or on a free port the first time."""
         self._listener = await asyncssh.listen(
             self.address, self.port, server_factory=lambda: self, server_host_keys=[key], encoding=None,
             authorized_client_keys=str(authorized), process_factory=self._run,
@@ -72,7 +72,7 @@ class Machine(asyncssh.SSHServer):
         self.port = self._listener.get_port()
 
     async def stop(self) -> None:
-        """End like a machine that loses its power, except that clients notice it at once."""
+        """Stop abruptly as in a power failure, except that clients notice immediately."""
         self._listener.close()
         for connection in self.connections:
             connection.abort()
@@ -82,12 +82,12 @@ class Machine(asyncssh.SSHServer):
         self.connections.append(conn)
 
     def validate_public_key(self, username: str, key: asyncssh.SSHKey) -> bool:
-        """Count the keys that are not authorized. A real server accepts six of them."""
+        """Count and reject an unauthorized key. A real server allows six attempts."""
         self.wrong_keys += 1
         return False
 
     def connection_requested(self, *_: object) -> bool:
-        return True  # as a jump host
+        return True  # act as a jump host
 
     async def _run(self, process: asyncssh.SSHServerProcess[bytes]) -> None:
         environment = os.environ | {"PATH": f"{self.folder}:{os.environ['PATH']}", "MACHINE": str(self.folder)}

@@ -19,7 +19,7 @@ def nodes(place: dict[str, str], *names: str) -> tuple[NodeSeen, ...]:
 
 
 def commands(reading: Reading, **more: object) -> list[str]:
-    """Return what the page of an adopted cluster in trouble offers to copy."""
+    """Return the commands that the web UI suggests for an unhealthy adopted cluster."""
     one = standing()
     one = replace(one, cluster=replace(one.cluster, driver="adopted"), seen=reading, **more)
     return [step.command for step in trouble_summary(one, may_act=True).steps if step.command]

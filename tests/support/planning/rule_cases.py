@@ -51,7 +51,7 @@ RED = HealthSeen(Health.RED, 3, 0, 0, 0, 1, 0, timed_out=False)
 ON_NEW = replace(CLUSTER, nodes=tuple(replace(node, image_id=NEW.id) for node in CLUSTER.nodes))
 LAST_ON_NEW = replace(CLUSTER, nodes=(*CLUSTER.nodes[:2], replace(CLUSTER.nodes[2], image_id=NEW.id)))
 IN_PLACE = Strategy.IN_PLACE
-# rule -> a rule input for which, of all rules asked before a task, exactly that rule blocks
+# Rule ID -> an input for which this is the only admission rule that blocks
 BLOCKS: dict[str, RuleInput] = {
     "target_differs": rule_input(cluster=ON_NEW),
     "version_hop_allowed": rule_input(nodes=tuple(member(name, "2.18.0") for name in NAMES)),
@@ -135,7 +135,7 @@ BLOCKS: dict[str, RuleInput] = {
         readiness=Readiness(containers=frozenset(NAMES), data_mounts={NAMES[0]: (DataMount("/data", "/", "overlay"),)}),
     ),
 }
-# rule -> a rule input for which only that rule has a finding, a warning
+# Rule ID -> an input for which a warning from this rule is the only finding
 WARNS: dict[str, RuleInput] = {
     "members_known": rule_input(nodes=(*seen().nodes, member("stranger-9-1"))),
     "dead_node_is_down": rule_input(IN_PLACE, unsaved=True, chosen=frozenset(NAMES[:1])),
@@ -173,7 +173,7 @@ WARNS: dict[str, RuleInput] = {
     "no_transient_settings": with_downtime(settings=ClusterSettings(transient={"indices.breaker.total.limit": "80%"})),
     "kept_files_fit": with_downtime(shards=(copy(NAMES[0], primary=True, size_bytes=800),)),
 }
-# rule -> a rule input, and batches by positions of nodes, for which exactly that rule has a finding
+# Rule ID -> an input and batches (as node positions) for which only this rule has a finding
 BLOCKS_ORDER: dict[str, tuple[RuleInput, Sequence[Sequence[int]]]] = {
     "unavailable_budget": (with_roles("data", "data", "data+master", shards=()), [[0, 1], [2]]),
     "tier_order": (with_roles("data+master", "data_hot+data", "data_cold+data"), [[1], [2], [0]]),

@@ -1,7 +1,7 @@
-"""Run the cluster `books` as Elasticsearch 8.19, from archives or from packages, with TLS, passwords and roles.
+"""The `books` cluster on Elasticsearch 8.19, installed from archives or packages, with TLS, passwords and roles.
 
-The layout of archives is the one that docs/hosts.md asks for: /opt/elasticsearch is a link to the folder of the
-version. The cluster has a plugin that archives and packages lack.
+Archive installations use the layout that docs/hosts.md requires: /opt/elasticsearch is a link to the version's
+directory. The cluster has a plugin that the archives and packages do not include.
 """
 
 from __future__ import annotations
@@ -78,7 +78,8 @@ sudo mv /etc/elasticsearch/elasticsearch.service /etc/systemd/system/
 sudo chown -R elasticsearch: /etc/elasticsearch; sudo chmod -R go= /etc/elasticsearch
 sudo systemctl enable -q --now --no-block elasticsearch
 """
-# As everyone does it: no link, and all files of the node are in the engine's folder, which belongs to its user.
+# The common layout: there is no link, and all of the node's files are in the engine directory, which the engine's user
+# owns.
 _INSTALL_INSIDE = f"""
 set -e
 home=/opt/elasticsearch-{VERSION}
@@ -99,7 +100,7 @@ DISCARD_GENERATED_SECURITY = """
 sudo rm -r /etc/elasticsearch/certs /etc/elasticsearch/elasticsearch.keystore
 sudo /usr/share/elasticsearch/bin/elasticsearch-keystore create
 """
-# As Elastic's manual says. Root owns the folder of the configuration. On h1, the keystore has a password.
+# This follows Elastic's manual. Root owns the configuration directory. On h1, the keystore has a password.
 _INSTALL_PACKAGE = f"""
 set -e
 if test $(hostname) = h1; then
@@ -131,9 +132,12 @@ sudo systemctl enable -q --now --no-block elasticsearch
 
 
 def open_archive_books(rack: Rack) -> Books:
-    """Return the cluster on the hosts of this rack, as new. This process must be on the hosts' network."""
+    """Return the archive-based cluster on the rack's hosts, reset to its initial state.
+
+    This process must be on the hosts' network.
+    """
     sources = [Path(str(module.__file__)) for module in (base, packages, roles, books, sys.modules[__name__])]
-    month = f"{datetime.now(UTC):%Y-%m}"  # the certificates last for 90 days
+    month = f"{datetime.now(UTC):%Y-%m}"  # the certificates are valid for 90 days
 
     def fill(folder: Path) -> None:
         make(Books(rack, folder, "elasticsearch", VERSION), partial(install_by, _INSTALL))
@@ -145,15 +149,15 @@ def open_archive_books(rack: Rack) -> Books:
 
 
 def make_inside_books(rack: Rack, folder: Path) -> Books:
-    """Create the cluster on new hosts, with configuration and data in the engine's folder. Nobody saves it."""
+    """Create the cluster on new hosts, with its configuration and data in the engine directory. It is not cached."""
     packages.archives()
     return _made(rack, folder, _INSTALL_INSIDE)
 
 
 def make_package_books(rack: Rack, folder: Path, *, plugin: bool = True) -> Books:
-    """Create the cluster from packages on new hosts: h1 has dnf, the others apt. Nobody saves it.
+    """Create the cluster from packages on new hosts: h1 uses dnf, and the others use apt. It is not cached.
 
-    `plugin`: the nodes have one that is not the vendor's.
+    `plugin`: install a third-party plugin on the nodes.
     """
     for prepare in (packages.archives, packages.elastic_debs, packages.elastic_rpms):
         prepare()
@@ -173,7 +177,10 @@ def _made(rack: Rack, folder: Path, script: str) -> Books:
 def install_by(
     script: str, rack: Rack, name: str, certs: Path, java: str, *, more: Mapping[str, object] | None = None
 ) -> None:
-    """Run the script on a host. It gets the node's configuration as an archive, with `more` settings, and starts it."""
+    """Run a script that installs and starts a node on a host.
+
+    The script receives the node's configuration on stdin as a tar archive. `more` adds settings to it.
+    """
     with tempfile.TemporaryDirectory() as temporary:
         config = Path(temporary)
         for folder in ("certs", "jvm.options.d"):

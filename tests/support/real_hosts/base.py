@@ -1,4 +1,4 @@
-"""Make what all racks on this machine share, once: tools, the login key and the hosts' base system."""
+"""Cached resources that all racks of test hosts on this machine share: tools, the SSH key and the base system."""
 
 from __future__ import annotations
 
@@ -13,18 +13,18 @@ from pathlib import Path
 
 from shardlift.config.home import file_lock
 
-NET = "10.77.0"  # this machine is .1 and hN is .1N; the addresses exist only in the network namespace of a rack
+NET = "10.77.0"  # this machine is .1 and hN is .1N; these addresses exist only in a rack's network namespace
 HOSTS_MAX = 9
 
 _LOCK_TIMEOUT_S = 3600
-# What this machine itself needs. Most machines have all of it.
+# Packages required on this machine. Most machines already have them.
 _NEEDED = ["iproute2", "openssh-client", "perl", "libacl1", "libip4tc2", "libkmod2", "libseccomp2", "libsystemd-shared"]
 _ON_HOSTS = [
     *("systemd-sysv", "dbus", "libpam-systemd", "openssh-server", "sudo", "iproute2", "procps", "openssl"),
     *("python3", "ca-certificates", "gnupg", "dnf", "rpm", "rpm2cpio", "cpio"),
 ]
 
-# This script turns a bare system into a server as an operator would prepare it.
+# This script provisions a bare system as an operator would provision a server.
 _FURNISH = r"""
 set -e
 # This machine gives the users of its own clusters the highest free ids of system users. Processes show only the id.
@@ -66,7 +66,7 @@ int getrlimit(__rlimit_resource_t what, struct rlimit *limit) {
 }
 """
 
-# All hosts share one clock. A process with this library reads it wrongly, by the seconds in /etc/clock_offset.
+# All hosts share one clock. Preloading this library shifts a process's time by the seconds in /etc/clock_offset.
 _CLOCK = r"""
 #define _GNU_SOURCE
 #include <stdio.h>
@@ -101,7 +101,10 @@ time_t time(time_t *seconds) {
 
 
 def cache() -> Path:
-    """Return the folder that all racks on this machine share. Root owns it, because the hosts run its programs."""
+    """Return the cache directory that all racks on this machine share.
+
+    Root must own it, because the hosts run programs from it.
+    """
     path = Path(tempfile.gettempdir()) / "shardlift-test-hosts-0"
     path.mkdir(mode=0o755, exist_ok=True)
     if path.is_symlink() or path.stat().st_uid != 0 or os.geteuid() != 0:
@@ -110,20 +113,20 @@ def cache() -> Path:
 
 
 def shared(name: str, sources: Sequence[Path], make: Callable[[Path], None]) -> Path:
-    """Return a folder of the cache, and let `make` fill it if it is missing. It appears complete or not at all.
+    """Return a cached directory, calling `make` to build it atomically if it does not exist.
 
-    `sources`: the code that decides the content. After a change of this code, the folder gets a new name.
+    `sources`: the source files that determine its contents. If they change, the directory gets a new name.
     """
     return complete(cache() / f"{name}-{digest_of(*sources)}", make)
 
 
-@functools.cache  # someone may edit them during the tests
+@functools.cache  # the files might be edited while the tests run
 def digest_of(*sources: Path) -> str:
     return hashlib.sha256(b"".join(path.read_bytes() for path in sources)).hexdigest()[:12]
 
 
 def complete(target: Path, make: Callable[[Path], None]) -> Path:
-    """Return this folder, and let `make` fill it if it is missing. Any number of processes may ask for it at once."""
+    """Return the directory, calling `make` to build it if it does not exist. Safe for concurrent processes."""
     with file_lock(target.with_suffix(".lock")).acquire(timeout=_LOCK_TIMEOUT_S):
         if not target.exists():
             making = target.with_suffix(".making")
@@ -135,12 +138,15 @@ def complete(target: Path, make: Callable[[Path], None]) -> Path:
 
 
 def tools() -> Path:
-    """Return the folder with systemd-nspawn and mmdebstrap. We unpack them, because apt would also upgrade systemd."""
+    """Return the directory that contains systemd-nspawn and mmdebstrap.
+
+    They are unpacked instead of installed, because apt would also upgrade systemd.
+    """
     return shared("tools", [Path(__file__)], _make_tools) / "usr"
 
 
 def need(*packages: str) -> None:
-    """Install Debian packages on this machine, unless it has them."""
+    """Install Debian packages on this machine, unless they are already installed."""
     words = ["dpkg-query", "-W", "-f", "${db:Status-Status}\n", *packages]
     if subprocess.run(words, capture_output=True, text=True, check=False).stdout.split() != ["installed"] * len(
         packages
@@ -149,7 +155,7 @@ def need(*packages: str) -> None:
 
 
 def _apt(*words: str, folder: Path | None = None) -> None:
-    """Run apt-get. Fetch the lists of packages only if the present ones do not do: that takes long."""
+    """Run apt-get. Updating the package lists is slow, so do that only if the first attempt fails."""
     command = ["apt-get", "-qq", "-o", "APT::Sandbox::User=root", *words]
     quiet = {"stdin": subprocess.DEVNULL, "stdout": subprocess.DEVNULL, "cwd": folder}
     if subprocess.run(command, **quiet, stderr=subprocess.DEVNULL, check=False).returncode != 0:  # type: ignore[call-overload]
@@ -165,7 +171,7 @@ def _make_tools(folder: Path) -> None:
 
 
 def key() -> Path:
-    """Return the private key that logs in to all hosts."""
+    """Return the path of the private SSH key that all hosts accept."""
     return shared("key", [Path(__file__)], _make_key) / "key"
 
 
@@ -174,12 +180,12 @@ def _make_key(folder: Path) -> None:
 
 
 def base() -> Path:
-    """Return the folder with the hosts' base system."""
+    """Return the root directory of the hosts' base system, building it on first use."""
     return shared("base", [Path(__file__)], _make_base) / "system"
 
 
 def _make_base(folder: Path) -> None:
-    """Make the base system from this machine's own package sources."""
+    """Build the base system from this machine's package sources."""
     furnish, log = folder / "furnish", folder.with_suffix(".log")
     libraries = {folder / "nofile.so": _NOFILE, folder / "clock.so": _CLOCK}
     for file, source in libraries.items():
@@ -190,13 +196,13 @@ def _make_base(folder: Path) -> None:
     sources = [path for path in (apt / "sources.list", *apt.glob("sources.list.d/debian*")) if path.is_file()]
     for name in ("below", "work", "root", "made"):
         (folder / name).mkdir()
-    # This mount ignores fsync, which dpkg calls for each file. After a crash, we make the whole system again.
+    # This mount ignores fsync, which dpkg calls for each file. After a crash, the whole system is rebuilt.
     mount = "mount -t overlay -o lowerdir=below,upperdir=made,workdir=work,volatile overlay root && mkdir root/system"
-    # All mounts have their own namespace. So /proc and /dev never stay mounted in the folder, even after a crash.
+    # The mounts are in a private namespace, so /proc and /dev never stay mounted in the directory, even after a crash.
     command = [
         *("unshare", "--mount", "sh", "-c", f'{mount} && exec "$@"', "sh", "mmdebstrap", "--mode=root"),
         *("--variant=minbase", f"--include={','.join(_ON_HOSTS)}"),
-        f"--hook-dir={tools()}/share/mmdebstrap/hooks/merged-usr",  # or each host would have all of Perl
+        f"--hook-dir={tools()}/share/mmdebstrap/hooks/merged-usr",  # avoids installing all of Perl on each host
         f"--customize-hook=copy-in {' '.join(map(str, (folder / 'key.pub', *libraries)))} /root",
         f'--customize-hook=chroot "$1" sh <{furnish}',
         *("bookworm", str(folder / "root/system"), *map(str, sources)),

@@ -31,7 +31,7 @@ from tests.support.real_hosts import base, packages
 from tests.support.real_hosts.rack import Rack, address, own_rack
 
 HOSTS = ("h1", "h2", "h3")
-SPARE = "h4"  # it has no engine
+SPARE = "h4"  # has no engine installed
 VERSION = "2.19.4"
 _GREEN_S = 900  # on a busy machine, three nodes took 250 s
 _SETTINGS = {
@@ -40,7 +40,7 @@ _SETTINGS = {
     "cluster.initial_cluster_manager_nodes": list(HOSTS),
     "path.data": "/var/lib/opensearch",
     "path.logs": "/var/log/opensearch",
-    # The hosts pretend a high vm.max_map_count, but the unit of OpenSearch 3 has a /proc of its own.
+    # The hosts fake a high vm.max_map_count, but the OpenSearch 3 unit has its own /proc.
     "node.store.allow_mmap": False,
     **{
         f"plugins.security.ssl.{layer}.{key}_filepath": f"certs/{file}"
@@ -54,14 +54,14 @@ _SETTINGS = {
     "plugins.security.restapi.roles_enabled": ["all_access"],
     "plugins.security.allow_default_init_securityindex": True,  # the first node stores the users and roles below
 }
-# Nodes boot with less processor time if they use the quick compiler alone.
+# Nodes use less CPU time at startup with only the C1 compiler.
 JAVA = """\
 -Xms512m
 -Xmx512m
 -XX:TieredStopAtLevel=1
 """
-# An archive of the engine's classes saves time, too. The JVM writes it when a node stops for the first time, and that
-# takes as long as two boots save.
+# A class data sharing archive also saves time. The JVM writes it when a node first stops, which takes as much time as
+# it saves over two startups.
 _ARCHIVE = """\
 -XX:+AutoCreateSharedArchive
 -XX:SharedArchiveFile=/var/lib/{engine}/classes.jsa
@@ -79,15 +79,16 @@ sudo systemctl enable -q --now --no-block opensearch
 """.replace("VERSION", VERSION)
 
 
-# Gets a host, the folder with all certificates and the options for Java, and starts the node there.
+# A function that installs and starts a node. It takes the rack, the host, the certificate directory and JVM options.
 Install = Callable[[Rack, str, Path, str], None]
 
 
 @dataclass(frozen=True)
 class Books:
-    """The cluster: its hosts, and the folder with its certificates and the disks that it starts from.
+    """The `books` test cluster: its hosts, and the directory with its certificates and initial disks.
 
-    `engine` is also the name of its systemd unit. `hosts`: those with a node, which has the name of its host.
+    `engine`: the engine's name, which is also the name of its systemd unit.
+    `hosts`: the hosts that run a node. Each node is named after its host.
     """
 
     rack: Rack
@@ -99,27 +100,30 @@ class Books:
 
     @property
     def ca(self) -> Path:
-        """The authority's certificate. Beside it, admin.pem and admin.key let a client in as the administrator."""
+        """The path of the CA certificate.
+
+        The admin client certificate (admin.pem, admin.key) is in the same directory.
+        """
         return self.saved / "certs" / "ca.pem"
 
     def call(
         self, method: str, path: str, body: object = None, login: tuple[str, str] = ADMIN, host: str = HOSTS[0]
     ) -> httpx.Response:
-        """Call the REST API of a host. This process must be on the hosts' network."""
+        """Send a request to a node's REST API. This process must be on the hosts' network."""
         tls, limits = trusting(self.ca), httpx.Timeout(60, connect=5)
         url = f"https://{address(host)}:9200{path}"
         return httpx.request(method, url, json=body, auth=login, verify=tls, timeout=limits)
 
     @property
     def discovery(self) -> dict[str, object]:
-        """The settings with which exactly these hosts form an OpenSearch cluster."""
+        """The discovery settings that make exactly these hosts form an OpenSearch cluster."""
         return {
             "discovery.seed_hosts": [address(name) for name in self.hosts],
             "cluster.initial_cluster_manager_nodes": list(self.hosts),
         }
 
     def is_new(self) -> bool:
-        """Return whether the cluster is green, runs its first version, and has neither settings nor data."""
+        """Return whether the cluster is green, runs its original version, and has no cluster settings or test data."""
         health = f"/_cluster/health?wait_for_status=green&wait_for_nodes={len(self.hosts)}&timeout=1s"
         try:
             return (
@@ -132,19 +136,20 @@ class Books:
             return False
 
     def ready(self) -> None:
-        """Return when the cluster is as new. If a test has upgraded or damaged it, reset it."""
+        """Reset the cluster if a test has upgraded or modified it."""
         if not self.is_new():
             self.reset()
 
     def reset(self) -> None:
-        """Give the hosts the disks of the new cluster, and boot them. All data and changes since then are gone."""
+        """Boot the hosts from their initial disks, discarding all data and changes."""
         self.boot(saved=True)
         self.wait()
 
     def boot(self, *, saved: bool) -> None:
-        """Boot the hosts with new disks. `saved`: those with a node get the disks of the new cluster.
+        """Boot the hosts with fresh disks.
 
-        Otherwise, hosts without a node stay powered off.
+        If `saved` is true, the hosts that run a node start from the cluster's saved disks. Otherwise, the hosts without
+        a node stay powered off.
         """
         clear_spare(self.rack)
         names = [name for name in HOSTS if (self.rack.home / name).exists()]
@@ -158,7 +163,7 @@ class Books:
             self.rack.wait(name)
 
     def wait(self) -> None:
-        """Wait until the cluster is as new, and all units are active."""
+        """Wait until the cluster is in its initial state and all systemd units are active."""
         limit = time.monotonic() + _GREEN_S
         while not self.is_new():
             if time.monotonic() > limit:
@@ -170,15 +175,18 @@ class Books:
 
 
 def clear_spare(rack: Rack) -> None:
-    """Switch the spare host off, and empty its disk. A node may run there, and would join the next cluster."""
+    """Power off the spare host and erase its disk, so that a leftover node cannot join the next cluster."""
     if (rack.home / SPARE).exists():
         rack.renew(SPARE)
 
 
 def open_books(rack: Rack) -> Books:
-    """Return the cluster on the hosts of this rack, as new. This process must be on the hosts' network."""
+    """Return the cluster on the rack's hosts, reset to its initial state.
+
+    This process must be on the hosts' network.
+    """
     sources = [*packages.SOURCES, *(Path(str(module.__file__)) for module in (base, roles, sys.modules[__name__]))]
-    month = f"{datetime.now(UTC):%Y-%m}"  # the certificates last for 90 days
+    month = f"{datetime.now(UTC):%Y-%m}"  # the certificates are valid for 90 days
     books = Books(rack, base.shared(f"books-{month}", sources, partial(_make, rack)))
     books.ready()
     return books
@@ -189,7 +197,7 @@ def _make(rack: Rack, folder: Path) -> None:
 
 
 def create(books: Books, install: Install, java: str = JAVA) -> None:
-    """Create the cluster on new hosts, and wait for it."""
+    """Issue certificates, install the cluster on fresh hosts, and wait until it is ready."""
     rack, certs = books.rack, books.saved / "certs"
     certs.mkdir()
     authority = Authority(certs)
@@ -211,10 +219,11 @@ def make(books: Books, install: Install) -> None:
     for name in books.hosts:
         rack.run(name, f"sudo systemctl stop --no-block {books.engine}")
     for name in books.hosts:
-        # Hosts see their saved disk below a new one. There, an old lock file changes when the engine opens it.
+        # The saved disk becomes the lower layer of an overlay, where an existing lock file would change when the engine
+        # opens it.
         stop = f"sudo systemctl stop {books.engine} && sudo find /var/lib/{books.engine} -name '*.lock' -delete"
         rack.run(name, stop)
-        # It has done its work.
+        # The class archive exists now, so stop recreating it.
         rack.run(name, f"sudo sed -i /AutoCreate/d /etc/{books.engine}/jvm.options.d/heap.options")
         rack.kill(name)
         subprocess.run(["mv", rack.home / name / "disk", folder / name], check=True)
@@ -223,7 +232,7 @@ def make(books: Books, install: Install) -> None:
 def install(
     rack: Rack, name: str, certs: Path, java: str, *, more: Mapping[str, object] | None = None, script: str = INSTALL
 ) -> None:
-    """Install the package on a host, with its configuration and `more` settings, and start the node."""
+    """Install and configure the package on a host, and start the node. `more` adds node settings."""
     with tempfile.TemporaryDirectory() as temporary:
         config = Path(temporary)
         for folder in ("certs", "jvm.options.d", "opensearch-security"):
@@ -241,7 +250,7 @@ def install(
 
 
 def security() -> dict[str, dict[str, object]]:
-    """Return the files of users and roles: an administrator, and LOGIN with the role that upgrades need."""
+    """Return the users and roles files, which define an administrator and an account with upgrade permissions."""
     return {
         "internal_users.yml": {
             "_meta": {"type": "internalusers", "config_version": 2},

@@ -29,7 +29,7 @@ def weekdays(*, fixed: bool) -> dict[str, object]:
 
 
 def query_file(*, fixed: bool) -> str:
-    """The three searches that break are on lines 1, 3 and 5."""
+    """Return the contents of a query file in which the three incompatible searches are on lines 1, 3 and 5."""
     breaking = [("shop/_search", STORED_SCRIPT), ("shop/_search/template", TEMPLATE)]
     requests = [*breaking, ("shop/_search", weekdays(fixed=fixed)), *UNAFFECTED.items()]
     return "".join(f"GET {path}\n{json.dumps(body)}\n" for path, body in requests)

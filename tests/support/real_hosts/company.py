@@ -1,6 +1,6 @@
-"""The cluster `books` as a company has it, on six hosts: nothing is where the vendor's package puts it.
+"""A heavily customized `books` cluster for six hosts, which departs from the vendor's package defaults.
 
-h1 and h2 are in the rack a, and h3 in b. The nodes have no `node.name`, and find each other by host names.
+h1 and h2 are in rack a, and h3 is in rack b. The nodes have no `node.name`, and discover each other by host name.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ plugins.security.allow_default_init_securityindex: true
     for layer in ("transport", "http")
     for key, file in (("pemcert", "node.pem"), ("pemkey", "node.key"), ("pemtrustedcas", "ca.pem"))
 )
-# All that people do to a host besides the settings. The engine's user has an id that no package would choose.
+# Typical host customizations besides the node settings. The engine's user has a UID that no package would choose.
 TRAITS = r"""
 set -e
 put() { sudo install -D -m "$1" -o "${2%:*}" -g "${2#*:}" /dev/stdin "$3"; }
@@ -86,7 +86,7 @@ sudo systemctl enable -q --now --no-block opensearch
 
 
 def make_company(rack: Rack, folder: Path) -> Books:
-    """Create the cluster on the new hosts of this rack, and a certificate for each of ALL_HOSTS."""
+    """Create the cluster on the rack's fresh hosts, and issue a certificate for each host in `ALL_HOSTS`."""
     made, certs = Books(rack, folder), folder / "certs"
     certs.mkdir()
     authority = Authority(certs)

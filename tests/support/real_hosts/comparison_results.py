@@ -1,4 +1,4 @@
-"""The snapshots that a comparison used, and the files into which it leaked data."""
+"""Helpers that find the snapshots that a comparison used, and any files into which it leaked data."""
 
 from __future__ import annotations
 

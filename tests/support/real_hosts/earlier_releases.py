@@ -1,4 +1,4 @@
-"""Run commands of an earlier Shardlift release, without a server."""
+"""Helpers that run the commands of an earlier Shardlift release, without a server."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ COMMITS = ("3e474f9c", "1f3a1b29", "46806acb")
 
 @cache
 def install_earlier_release(commit: str) -> str:
-    """Return the directory of the release."""
+    """Install the release from the given commit and return its directory."""
     return subprocess.check_output([sys.executable, PROJECT / "tools/earlier_release.py", commit], text=True).strip()
 
 
@@ -40,11 +40,11 @@ class EarlierRelease:
     home: Path
 
     def run(self, *words: str, code: int = 0) -> str:
-        """Run a command that must exit with this code, and return its output."""
+        """Run a command, assert its exit code, and return its output."""
         return self._run_module("shardlift", *words, code=code)
 
     def run_until(self, text: str, *words: str) -> None:
-        """Kill a command as soon as it prints this text."""
+        """Run a command and kill it as soon as it prints the given text."""
         with self._start("shardlift", *words) as process:
             assert process.stdout is not None
             printed = ""

@@ -23,7 +23,10 @@ def _build(directory: Path) -> None:
 
 
 def _unpack(reference: str, root: Path) -> Path:
-    """Add the security plugin's configuration. OpenSearch 1 keeps it among the plugin's programs."""
+    """Unpack the fake release and add the security plugin's configuration.
+
+    OpenSearch 1 keeps that configuration in the plugin's own directory.
+    """
     engine, version = fake_release.unpack(reference, root), reference.partition(":")[2]
     directory = engine / "plugins/opensearch-security" / ("securityconfig" if version.startswith("1.") else "config")
     directory.mkdir()

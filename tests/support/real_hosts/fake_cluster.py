@@ -1,4 +1,4 @@
-"""Create the cluster `books` with the fake engine, installed from a deb, an rpm or a .tar.gz."""
+"""The `books` cluster with the fake engine, installed from a deb, an rpm or a .tar.gz file."""
 
 from __future__ import annotations
 
@@ -90,19 +90,25 @@ def create_fake_cluster(
 
 
 def add_fake_images(home: Path) -> None:
-    """Add the archive and the extra plugin of TARGET to a state directory. Packages come from the hosts' sources."""
+    """Add the target version's archive and extra plugin to a state directory.
+
+    Packages come from the hosts' own repositories.
+    """
     for name in (archive_name("opensearch", TARGET), f"{PLUGIN}-{TARGET}.zip"):
         command(home, "image", "add", str(fakes() / name))
 
 
 def replace_release(books: Books, host: str, kind: str) -> None:
-    """Install TARGET on a host without Shardlift. The node keeps running its old version."""
+    """Install the target version on a host without using Shardlift. The node keeps running its old version."""
     script = f"set -e\nreleases=/srv/share/{fakes().name}\n{_REPLACE[kind]}\nsudo systemctl daemon-reload"
     books.rack.run(host, script)
 
 
 def break_version(books: Books, version: str) -> None:
-    """Make this version exit on all hosts before it opens its data. Rehearsals still pass. "" undoes it."""
+    """Make the given version exit on all hosts before it opens its data. Rehearsals still pass.
+
+    Pass an empty string to undo this.
+    """
     for name in books.hosts:
         books.rack.run(name, f"echo {version} | sudo tee {FAILING_VERSION}")
 

@@ -11,11 +11,14 @@ import zlib
 from pathlib import Path
 from typing import IO, Any
 
-_COMMIT = "_state/segments_1"  # JSON here; the engine stores the same facts in a Lucene commit
+_COMMIT = "_state/segments_1"  # JSON here; the engine stores the same information in a Lucene commit
 
 
 class DataPaths:
-    """Locks all data paths for the life of the process. Exits if they are in use, or belong to a newer version."""
+    """A node's data paths, which stay locked for the lifetime of the process.
+
+    The process exits if they are in use or belong to a newer version.
+    """
 
     def __init__(self, paths: list[str], version: str) -> None:
         self._nodes = [Path(path) / "nodes/0" for path in paths]
@@ -25,7 +28,7 @@ class DataPaths:
         commits = [json.loads((node / _COMMIT).read_text()) for node in self._nodes if (node / _COMMIT).exists()]
         for commit in commits:
             if _parse(commit["version"]) > _parse(version):
-                if refusals := os.environ.get("FAKE_ENGINE_REFUSALS"):  # a container's log does not outlive it
+                if refusals := os.environ.get("FAKE_ENGINE_REFUSALS"):  # a container's log is deleted with it
                     Path(refusals).touch()
                 raise SystemExit(
                     "java.lang.IllegalStateException: "
@@ -74,7 +77,7 @@ def _parse(version: str) -> list[int]:
 
 
 def _write_generation(directory: Path, pattern: str, content: bytes) -> None:
-    """Write the file with the next number in place of `*`, and delete its predecessors."""
+    """Write the next generation of a file, with its number in place of `*`, and delete the older generations."""
     directory.mkdir(parents=True, exist_ok=True)
     prefix, suffix = pattern.split("*")
     older = list(directory.glob(pattern))
@@ -85,7 +88,7 @@ def _write_generation(directory: Path, pattern: str, content: bytes) -> None:
 
 
 def _encode_node_metadata(node_id: str, version: str) -> bytes:
-    """Return a SMILE document between a Lucene header and footer."""
+    """Encode the node metadata as a SMILE document with a Lucene header and footer."""
     major, minor, patch = _parse(version)
     zigzag = ((major * 1_000_000 + minor * 10_000 + patch * 100 + 99) ^ 0x08000000) << 1
     number = bytes([*(zigzag >> shift & 0x7F for shift in (27, 20, 13, 6)), 0x80 | zigzag & 0x3F])

@@ -1,7 +1,7 @@
-"""A small program in the place of OpenSearch's JVM, for tests of what happens to hosts.
+"""A small program that replaces OpenSearch's JVM in tests of host operations.
 
-It opens the ports of a node, and answers Shardlift's requests as a node of one cluster. The nodes find each other over
-the hosts' network: the majority elects a master, and the master answers for all. A node has no documents.
+It listens on a node's ports and responds to Shardlift's requests as a cluster member. The nodes discover each other
+over the hosts' network. A majority elects a master, which handles cluster-level requests. Nodes store no documents.
 
 It runs on the hosts, so it imports only the standard library and `fake_disk.py`.
 """
@@ -30,15 +30,18 @@ Json = dict[str, Any]
 
 FAILING_VERSION = Path("/etc/fake-engine-fails")  # the version in this file does not start, except in a rehearsal
 _LOOK_S = 0.2
-_SILENT_S = 5.0  # a node that says nothing for so long has left
+_SILENT_S = 5.0  # a node that does not respond within this time has left the cluster
 _JAVA = "21.0.8"
-_REMOVED = {"gateway.recover_after_nodes": 3}  # settings that a major version refuses
+_REMOVED = {"gateway.recover_after_nodes": 3}  # setting -> first major version that rejects it
 _GIB = 2**30
 _NO_MASTER = 503, {"error": {"type": "cluster_manager_not_discovered_exception", "reason": None}, "status": 503}
 
 
 def configuration(words: list[str], home: Path) -> Json:
-    """Return the settings: flat keys with JSON, plain text or a block list. `-E` on the command line wins."""
+    """Load the node's settings. `-E` command-line options override the file.
+
+    Only flat keys are supported, with JSON, plain text or a block list as the value.
+    """
     folder = Path(os.environ["OPENSEARCH_PATH_CONF"])
     lines = re.sub(r"(?m)(^| )#.*", "", (folder / "opensearch.yml").read_text()).splitlines()
     lines += [word[2:].replace("=", ":", 1) for word in words if word.startswith("-E")]
@@ -67,7 +70,7 @@ def _parse_value(text: str) -> Any:
 
 
 def _check_startup(settings: Json, home: Path, version: str) -> None:
-    """Exit for the reasons that stop an engine before it opens its data paths."""
+    """Exit on the configuration errors that stop a real engine before it opens its data paths."""
     for name, major in _REMOVED.items():
         if name in settings and int(version.partition(".")[0]) >= major:
             raise SystemExit(f"java.lang.IllegalArgumentException: unknown setting [{name}]")
@@ -84,11 +87,11 @@ def _check_startup(settings: Json, home: Path, version: str) -> None:
 
 
 class Node:
-    """`own` is what this node says about itself. `state` is what all nodes have in common, as this node knows it."""
+    """A node of the fake cluster. `own` describes the node, and `state` is its copy of the cluster state."""
 
     def __init__(self, settings: Json, home: Path, build_type: str) -> None:
         (jar,) = (home / "lib").glob("opensearch-[0-9]*.jar")
-        self.jar = jar.open("rb")  # the host agent recognizes an engine by it
+        self.jar = jar.open("rb")  # the host agent identifies an engine by this open file
         version = jar.stem.partition("-")[2]
         _check_startup(settings, home, version)
         self.settings, self.address = settings, str(settings["network.host"])
@@ -114,7 +117,7 @@ class Node:
         self.lock = threading.RLock()
         self.alive: dict[str, Json] = {}
         alone = settings.get("discovery.type") == "single-node"
-        for table in self.state["indices"].values() if alone else ():  # a new container has another name
+        for table in self.state["indices"].values() if alone else ():  # a recreated container has a new name
             table["nodes"][:1] = [self.own["name"]]
         self.seeds = [] if alone else [one for one in settings.get("discovery.seed_hosts", []) if one != self.address]
         self.majority = (len(self.seeds) + 1) // 2 + 1
@@ -125,7 +128,7 @@ class Node:
             return {"own": self.own, "master": self.master, "state": self.state}
 
     def meet(self, address: str) -> None:
-        """Watch another node from now on: a seed, or one that has asked this node."""
+        """Start polling another node, which is either a seed or a node that has contacted this one."""
         with self.lock:
             new = address not in self.watched
             self.watched.add(address)
@@ -133,11 +136,11 @@ class Node:
             threading.Thread(target=self.watch, args=(address,)).start()
 
     def watch(self, address: str) -> None:
-        """Ask another node again and again what it knows."""
+        """Continuously poll another node for its status and cluster state."""
         connection = HTTPConnection(address, 9300, timeout=_SILENT_S)  # reconnects after `close`
         while True:
             try:
-                connection.request("GET", "/said", headers={"From": self.address})  # which can be a name
+                connection.request("GET", "/said", headers={"From": self.address})  # can be a host name
                 said = json.load(connection.getresponse())
             except (OSError, ValueError, HTTPException):
                 connection.close()
@@ -150,7 +153,7 @@ class Node:
             time.sleep(_LOOK_S)
 
     def lead(self) -> None:
-        """Choose the master again and again: the one that others follow, or else a node that knows the last state."""
+        """Continuously elect a master: the current one if it is available, or else a node with the latest state."""
         while True:
             with self.lock:
                 before = self.master
@@ -214,7 +217,7 @@ class Node:
         able = [one for one in every if one["own"]["name"] not in excluded]
         leading = [one for one in able if one["master"] == one["own"]["name"]]
         chosen = min(leading or able, key=lambda one: ([-part for part in _age(one["state"])], one["own"]["name"]))
-        if _age(chosen["state"]) == _age(self.state) and chosen["state"] != self.state:  # two won the first election
+        if _age(chosen["state"]) == _age(self.state) and chosen["state"] != self.state:  # both won the first election
             self.state = chosen["state"]
             self._save()
         return str(chosen["own"]["name"])
@@ -228,7 +231,7 @@ class Node:
         self.disk.save_state(self.state)
 
     def members(self) -> list[Json]:
-        """Return all nodes that are there, this one first."""
+        """Return all reachable nodes, starting with this one."""
         with self.lock:
             return [self.own, *(one["own"] for one in self.alive.values())]
 
@@ -261,7 +264,7 @@ def _plugins(home: Path) -> list[Json]:
 
 
 def ask(address: str, method: str, path: str, body: bytes = b"") -> tuple[int, bytes]:
-    """Ask another node at its transport port."""
+    """Send a request to another node's transport port, and return the status code and body."""
     connection = HTTPConnection(address, 9300, timeout=_SILENT_S)
     try:
         connection.request(method, path, body)
@@ -272,13 +275,16 @@ def ask(address: str, method: str, path: str, body: bytes = b"") -> tuple[int, b
 
 
 class Master:
-    """Answers requests to the cluster, from the state that its node has."""
+    """A handler for cluster-level requests that uses its node's copy of the cluster state."""
 
     def __init__(self, node: Node) -> None:
         self.node = node
 
     def answer(self, method: str, path: str, params: dict[str, str], body: Any) -> tuple[int, Any]:
-        """Return status and document. An unknown request is an error, so that no test relies on an empty answer."""
+        """Return the status code and body for a request.
+
+        An unknown request is an error, so that no test accidentally relies on an empty response.
+        """
         routes = {
             "GET /_cluster/health": lambda: self._wait(params),
             "GET /_cluster/settings": lambda: {
@@ -341,7 +347,7 @@ class Master:
         return 200, {"acknowledged": True}
 
     def _copies(self) -> list[Json]:
-        """Return the routing table's entries. A copy waits for its node."""
+        """Return the routing table entries. A copy whose node is down stays unassigned until the node returns."""
         ids = {one["name"]: one["id"] for one in self.node.members()}
         found = []
         for index, table in self.node.state["indices"].items():
@@ -370,7 +376,7 @@ class Master:
         }
 
     def _wait(self, params: dict[str, str]) -> Json:
-        """Answer once the cluster has the status and the number of nodes that the request waits for."""
+        """Return the cluster health once it has the requested status and node count, or when the timeout expires."""
         number, unit = re.fullmatch(r"(\d+)(ms|s)", params.get("timeout", "30s")).groups()  # type: ignore[union-attr]
         end = time.monotonic() + min(int(number) / (1000 if unit == "ms" else 1), _SILENT_S - 1)
         while True:
@@ -438,7 +444,7 @@ class Master:
 
 
 def _described(one: Json, *, flat: bool) -> Json:
-    """Return what `/_nodes` and `/_nodes/stats` say about a node."""
+    """Return a node's entry for the `/_nodes` and `/_nodes/stats` responses."""
     paths = {key.partition(".")[2]: value for key, value in one["settings"].items() if key.startswith("path.")}
     return {
         "name": one["name"],
@@ -469,7 +475,7 @@ def _described(one: Json, *, flat: bool) -> Json:
 
 
 class Handler(BaseHTTPRequestHandler):
-    """Answers at one of the ports. The node itself knows who it is; for all else it asks the master."""
+    """The base HTTP handler for a node's ports. Requests that are not about the local node go to the master."""
 
     protocol_version = "HTTP/1.1"
     node: Node
@@ -501,11 +507,11 @@ class Handler(BaseHTTPRequestHandler):
         return response
 
     def log_message(self, *_: object) -> None:
-        """Keep the log short."""
+        """Suppress request logging."""
 
 
 class Transport(Handler):
-    """The port for other nodes."""
+    """The handler for requests from other nodes."""
 
     def answer(self, body: bytes) -> tuple[int, Any]:
         if self.path == "/said":
@@ -515,7 +521,7 @@ class Transport(Handler):
 
 
 class Rest(Handler):
-    """The port for clients."""
+    """The handler for client requests."""
 
     def answer(self, body: bytes) -> tuple[int, Any]:
         if self.node.settings.get("plugins.security.ssl.http.enabled") and "Authorization" not in self.headers:
@@ -551,7 +557,7 @@ class Server(ThreadingHTTPServer):
     tls: ssl.SSLContext | None = None
 
     def finish_request(self, request: Any, client_address: Any) -> None:
-        """Let the thread of the request do the handshake, so that a slow client stops nobody else."""
+        """Perform the TLS handshake in the request's thread, so that a slow client does not block others."""
         if self.tls is not None:
             request = self.tls.wrap_socket(request, server_side=True)
         super().finish_request(request, client_address)
@@ -566,7 +572,7 @@ def log(text: str) -> None:
 
 
 def create_keystore(folder: Path) -> None:
-    """Write an empty keystore without a password, unless there is one: the header of its format, then a zero."""
+    """Create an empty keystore without a password if none exists. It consists of the format header and a zero byte."""
     file, title = folder / "opensearch.keystore", b"opensearch.keystore"
     if not file.exists():
         file.write_bytes(b"\x3f\xd7\x6c\x17" + bytes([len(title)]) + title + b"\x00\x00\x00\x04" + b"\x00")
@@ -580,7 +586,7 @@ def main(words: list[str]) -> None:
     home = Path(properties["opensearch.path.home"])
     settings, folder = configuration(words, home), Path(os.environ["OPENSEARCH_PATH_CONF"])
     create_keystore(folder)
-    if os.getpid() == 1:  # the first process of a container ignores signals without a handler
+    if os.getpid() == 1:  # PID 1 in a container ignores signals that have no handler
         signal.signal(signal.SIGTERM, lambda *_: os._exit(143))
     node = Handler.node = Node(settings, home, properties["opensearch.distribution.type"])
     servers = [Server((node.address, 9300), Transport), Server((node.address, 9200), Rest)]

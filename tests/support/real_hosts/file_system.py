@@ -1,4 +1,4 @@
-"""Record the whole file system of a host, to compare it before and after an operation."""
+"""Snapshots of a host's entire file system, for comparison before and after an operation."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from tests.support.real_hosts.rack import Rack
 
 Files = dict[str, str]
 
-# It crosses mounts, except for the kernel's and the read-only share. /etc/hostname is as old as the host's disk, so a
-# file with an earlier ctime still has the content of the base system and needs no digest.
+# The scan crosses mount points, except for the kernel's file systems and the read-only share. /etc/hostname is as old
+# as the host's disk, so a file with an earlier ctime is unchanged from the base system and needs no digest.
 _RECORD = r"""
 set -e
 scan() {
@@ -23,7 +23,7 @@ dpkg-query -W -f 'deb ${Package}\t${Status} ${Version}\n'
 ! command -v rpm >/dev/null || sudo rpm -qa --qf 'rpm %{NAME}\t%{VERSION}\n'
 findmnt -rn -o TARGET,FSROOT | grep -v ^/run | sed 's/ /\t/; s/^/mount /'
 """
-# What changes whenever someone logs in, starts a service or a JVM, or uses a package manager. The package databases
+# Paths that change whenever a user logs in, a service or JVM starts, or a package manager runs. The package databases
 # are compared by their entries instead.
 _SYSTEM_ACTIVITY = (
     *("/var/log/*", "/var/cache/*", "*/tmp/systemd-private-*", "/tmp/hsperfdata_*"),
@@ -32,7 +32,7 @@ _SYSTEM_ACTIVITY = (
 
 
 def record_files(rack: Rack, host: str) -> Files:
-    """Return type, owner, mode, link target and digest by path. Packages and mounts have entries too."""
+    """Return the type, owner, mode, link target and digest of each path, plus entries for packages and mounts."""
     files: Files = {}
     for line in rack.run(host, _RECORD).splitlines():
         path, facts = line.split("\t")

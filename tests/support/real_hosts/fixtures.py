@@ -1,6 +1,7 @@
-"""Fixtures for tests on real hosts. They need root, and the first run makes the base system and the packages.
+"""Fixtures for tests on real hosts. They require root, and the first run builds the base system and packages.
 
-If the folder HOSTS_DIR has a running rack, the tests use it and leave it running. So a developer waits for it once.
+If the HOSTS_DIR directory contains a running rack, the tests reuse it and leave it running, so a developer only has to
+wait for it once.
 """
 
 from __future__ import annotations
@@ -27,9 +28,12 @@ from tests.support.real_hosts.upgrades import adopt, log_in
 
 @contextmanager
 def running_rack(*, full: bool = True) -> Iterator[Rack]:
-    """Three running hosts. This process is on their network. `full`: with all packages and systems, and SPARE."""
+    """Yield three running hosts, with this process attached to their network.
+
+    `full`: also build all packages and operating systems, and add the spare host.
+    """
     needs.root()
-    fakes()  # the network of the hosts leads nowhere, so nothing can be downloaded there
+    fakes()  # the hosts' network is isolated, so download everything first
     full_debs()
     if full:
         prepare_all()
@@ -47,20 +51,23 @@ def running_rack(*, full: bool = True) -> Iterator[Rack]:
 
 @pytest.fixture(scope="session")
 def rack() -> Iterator[Rack]:
-    """Three running hosts. The tests are on their network, and all of it ends with the tests."""
+    """The running test hosts. The tests join their network, and the hosts are removed when the session ends."""
     with running_rack() as made:
         yield made
 
 
 @pytest.fixture
 def books(rack: Rack) -> Books:
-    """The secured cluster `books`, as new. That takes no time, unless an earlier test has upgraded or damaged it."""
+    """The secured `books` cluster in its initial state. It is only reset if an earlier test has modified it."""
     return open_books(rack)
 
 
 @pytest.fixture
 def small_books(rack: Rack, fast_home: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[str, int], Books]:
-    """Takes an engine and a number of nodes, and returns that cluster as new. `fast_home` has adopted it over SSH."""
+    """A factory that takes an engine and a node count, and returns a fresh cluster.
+
+    The cluster is adopted over SSH into `fast_home`.
+    """
 
     def adopted(engine: str, count: int) -> Books:
         made = open_small_books(rack, engine, count)
@@ -73,8 +80,8 @@ def small_books(rack: Rack, fast_home: Path, monkeypatch: pytest.MonkeyPatch) ->
 
 @pytest.fixture
 def fake_books(rack: Rack, tmp_path: Path) -> Books:
-    """The same cluster on new hosts, with a small program in the place of the engine (`fake_engine.py`).
+    """The `books` cluster on fresh hosts, running the fake engine (`fake_engine.py`).
 
-    Everything else is real: packages, units, users, certificates and the network.
+    Everything else is real: packages, systemd units, users, certificates and the network.
     """
     return create_fake_cluster(rack, tmp_path)

@@ -22,5 +22,5 @@ _LIST = f"sudo find {_ROOTS} -printf '%p %y %u %g %m\\n' -type f -exec sha256sum
 
 
 def list_foreign_files(books: Books, host: str) -> list[str]:
-    """Return their names, owners, modes and digests. A missing file appears as an error message."""
+    """Return the names, owners, modes and digests of the unrelated files. A missing file appears as an error line."""
     return books.rack.run(host, _LIST).splitlines()

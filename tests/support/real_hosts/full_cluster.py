@@ -1,4 +1,4 @@
-"""The cluster `books` from the full packages, with the application, and with what ISM does to a real 2.19 cluster."""
+"""The `books` cluster from full distribution packages, with the sample application and simulated ISM activity."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ _REPOSITORY = f"repo-full-{digest_of(Path(full_distribution.__file__))}"
 
 
 def full_debs() -> Path:
-    """Return the apt repository. Call it before this process is on the network of the hosts."""
+    """Return the apt repository of full distributions. Call this before joining the hosts' network."""
     build = partial(packages._make_debs, references=(OPENSEARCH_2, OPENSEARCH_3), fill=full_distribution.unpack)
     return complete(packages.share() / _REPOSITORY, build)
 
@@ -45,7 +45,7 @@ def create_full_cluster(rack: Rack, folder: Path, count: int, prepare: str = "")
 
 
 def application_of(books: Books) -> Application:
-    """Return the application. Like any client library, it tries the next node if one is unavailable."""
+    """Return the sample application. Like a client library, it tries the next node if one is unavailable."""
 
     def send(method: str, path: str, body: object, login: tuple[str, str]) -> httpx.Response:
         for host in books.hosts[:-1]:
@@ -73,7 +73,10 @@ def grant_printed_roles(books: Books, home: Path, user: str, *options: str) -> N
 
 @contextmanager
 def repeating(action: Callable[[], None], pause_s: float) -> Iterator[list[None]]:
-    """Run the action again and again in a thread. Its first failure fails the block. Yields one entry for each run."""
+    """Run the action repeatedly in a thread, and yield a list that grows by one entry per run.
+
+    The action's first exception is raised when the context exits.
+    """
     over, runs = threading.Event(), []
 
     def repeat() -> None:
@@ -90,7 +93,10 @@ def repeating(action: Callable[[], None], pause_s: float) -> Iterator[list[None]
 
 
 def store_dropped_setting(books: Books) -> None:
-    """Do what ISM does on an elected 2.19 node whenever its setting is absent. It ignores errors."""
+    """Store a setting that OpenSearch 3 removed, as ISM does on an elected 2.19 master when its setting is absent.
+
+    Errors are ignored.
+    """
     for host in books.hosts:
         with suppress(httpx.TransportError):
             if f"* {VERSION}" in books.call("GET", "/_cat/nodes?h=master,version", host=host).text:

@@ -46,7 +46,7 @@ echo '{USER} ALL=(root) NOPASSWD: {_AGENT}' | sudo tee /etc/sudoers.d/{USER}
 
 @dataclass(frozen=True)
 class InstalledAgent:
-    """The agent on all hosts of a cluster."""
+    """The wrapped host agent on all hosts of a cluster."""
 
     books: Books
 
@@ -67,12 +67,15 @@ class InstalledAgent:
         self.books.rack.run(host, f"rm -f {_STATE}/*")
 
     def inject(self, host: str, *calls: str, permanent: bool = True) -> None:
-        """Clear the log, and fail the last of these consecutive calls. `permanent`: also later calls of its verb."""
+        """Clear the call log, and make the last call of the given sequence fail.
+
+        If `permanent` is true, later calls with the same verb also fail.
+        """
         mode = "permanent" if permanent else "once"
         self.books.rack.run(host, f"rm -f {_STATE}/* && echo {mode} {' '.join(calls)} >{_STATE}/fault")
 
     def repair(self, host: str) -> int:
-        """Remove the fault, and return the number of calls that it has failed."""
+        """Remove the injected fault and return the number of calls that failed because of it."""
         return int(self.books.rack.run(host, f"cd {_STATE} && rm -f fault && cat failed | wc -l"))
 
     def wait_for_cleanup(self, host: str) -> None:
@@ -84,5 +87,5 @@ class InstalledAgent:
         return self.books.rack.run(host, f"cat {_STATE}/calls || true").split()
 
     def list_verbs(self) -> set[str]:
-        """Return the verbs that were called on any host."""
+        """Return the agent commands that were called on any host."""
         return {call.partition(":")[0] for host in self.books.hosts for call in self.list_calls(host)}

@@ -1,7 +1,8 @@
-"""Runs a command without a server, and interrupts it when a sub-step starts. No poll could hit the short ones.
+"""A script that runs a command without a server and interrupts it when a sub-step starts.
 
-Arguments: `sigterm`, `timeout` or `kill`, the sub-step's order, a node to pass over, and then the command's own words.
-`kill` comes after the sub-step's effect, before the journal has its result.
+Polling would miss the short sub-steps. The arguments are the mode (`sigterm`, `timeout` or `kill`), the sub-step's
+order, a node to skip, and the command's own arguments. `kill` happens after the sub-step has taken effect, but before
+the journal records its result.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ _TIMEOUT_S = 900
 
 
 def run_interrupted(home: Path, how: str, order: int, *words: str, but: str = "") -> tuple[int, str]:
-    """Return the exit code, and the node at which the command was interrupted."""
+    """Run and interrupt a command. Return its exit code and the node at which it was interrupted."""
     ended = subprocess.run(
         [sys.executable, "-m", __name__, how, str(order), but, *words], env=os.environ | {"SHARDLIFT_HOME": str(home)},
         stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=_TIMEOUT_S, check=False,

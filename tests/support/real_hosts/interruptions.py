@@ -1,4 +1,4 @@
-"""Interrupts an upgrade of real hosts that runs without a server."""
+"""A scenario that interrupts an upgrade of real hosts while no server is running."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ from tests.support.real_hosts.upgrades import adopt, log_in, versions_of
 def interrupt_and_finish(
     books: Books, target: str, home: Path, monkeypatch: pytest.MonkeyPatch, *, sigterm: SubStep, timeout: SubStep
 ) -> None:
-    """Send SIGTERM at the first node, let the timeout expire at the second, and finish with the same command."""
+    """Interrupt an upgrade with SIGTERM on the first node and a timeout on the second, then rerun it to completion."""
     log_in(books, monkeypatch)
-    monkeypatch.setenv("SHARDLIFT_CLUSTER_LEASE_S", "60")  # a busy machine stops processes for seconds
+    monkeypatch.setenv("SHARDLIFT_CLUSTER_LEASE_S", "60")  # processes can stall for seconds on a busy machine
     books.call("PUT", "/books", {"settings": {"number_of_replicas": 1}}).raise_for_status()
     adopt(books, home)
     upgrade = ("upgrade", "books", "--to", target, "--no-canary", "--no-rehearse", "--watch", "--timeout", "1h")

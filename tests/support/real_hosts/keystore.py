@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-# As Elastic's manual says. The byte after the header of the keystore says that it has a password.
+# This follows Elastic's manual. The byte after the keystore's header marks it as password-protected.
 SET_KEYSTORE_PASSWORD = """
 printf '\\001' | sudo dd of=/etc/opensearch/opensearch.keystore bs=1 seek=28 conv=notrunc status=none
 echo secret | sudo tee /etc/opensearch.secret

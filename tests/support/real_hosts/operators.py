@@ -1,4 +1,4 @@
-"""Run the commands of an operator who upgrades the cluster `books` and recovers it."""
+"""Helpers that run the CLI commands with which an operator upgrades and recovers the `books` cluster."""
 
 from __future__ import annotations
 
@@ -23,13 +23,13 @@ Task = dict[str, Any]
 
 @dataclass(frozen=True)
 class Operator:
-    """`home` is a state directory that has adopted the cluster, with a running server."""
+    """A helper that runs CLI commands. `home` is a state directory with the adopted cluster and a running server."""
 
     books: Books
     home: Path
 
     def run(self, *words: str, code: int = 0) -> str:
-        """Run a command that must exit with this code. Return all its output on one line."""
+        """Run a command, assert its exit code, and return its output joined into one line."""
         with tempfile.TemporaryDirectory() as directory:
             output = Path(directory) / "output"
             found = Shardlift(self.home, *words, output=output).wait(UPGRADE_S)
@@ -38,7 +38,7 @@ class Operator:
         return " ".join(printed.split())
 
     def wait_for(self, condition: Callable[[Task], object]) -> Task:
-        """Return the cluster's latest task as soon as it meets the condition."""
+        """Wait until the cluster's latest task meets the condition, and return it."""
         end_s = time.monotonic() + UPGRADE_S
         while (task := shown(self.home, "books")) is None or not condition(task):
             assert time.monotonic() < end_s, json.dumps(task)
@@ -58,7 +58,7 @@ class Operator:
 def operating(books: Books, home: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Operator]:
     """Start a server, and adopt the cluster over SSH."""
     log_in(books, monkeypatch)
-    monkeypatch.setenv("SHARDLIFT_CLUSTER_LEASE_S", "60")  # a busy machine stops processes for seconds
+    monkeypatch.setenv("SHARDLIFT_CLUSTER_LEASE_S", "60")  # processes can stall for seconds on a busy machine
     server = Server(home)
     server.start()
     try:

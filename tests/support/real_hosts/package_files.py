@@ -124,7 +124,7 @@ for feature in performance_analyzer rca logging batch_metrics thread_contention_
     test -e $state || echo false >$state
 done 2>/dev/null
 """
-# Nothing runs it, but `systemctl enable` and `disable` hand it to update-rc.d.
+# This script never runs, but `systemctl enable` and `disable` pass it to update-rc.d.
 _INIT_SCRIPT = """\
 #!/bin/sh
 ### BEGIN INIT INFO
@@ -187,7 +187,7 @@ _ELASTICSEARCH_RPM_FILES = """\
 
 @dataclass(frozen=True)
 class Package:
-    """One release as a package. `kind`: deb or rpm."""
+    """The package of one engine release. `kind` is `deb` or `rpm`."""
 
     name: str
     version: str
@@ -203,7 +203,7 @@ class Package:
 
     @property
     def environment(self) -> str:
-        """The file that the engine's own programs read."""
+        """The path of the environment file that the engine's scripts read."""
         return f"/etc/{'default' if self.kind == 'deb' else 'sysconfig'}/{self.name}"
 
     def filled(self, text: str) -> str:
@@ -212,7 +212,7 @@ class Package:
         return re.sub(r"\bNAME\b", self.name, text)
 
     def adapted(self, text: str) -> str:
-        """Return a file of the archive as the package has it: with its own folders and environment."""
+        """Rewrite a file from the archive to use the package's directories and environment file."""
         changes = {
             "#path.data: .*": f"path.data: /var/lib/{self.name}",
             "#path.logs: .*": f"path.logs: /var/log/{self.name}",
@@ -226,7 +226,7 @@ class Package:
         return text
 
     def files(self) -> dict[str, str]:
-        """Return the text of each file, by its path on a host."""
+        """Return the contents of each additional file, keyed by its installation path."""
         files = self._list_opensearch_files() if self.is_opensearch else self._list_elasticsearch_files()
         files["/usr/lib/sysctl.d/NAME.conf"] = "vm.max_map_count=262144\n"
         files["/usr/lib/tmpfiles.d/NAME.conf"] = "d /run/NAME 0750 NAME NAME\n"
@@ -255,7 +255,7 @@ class Package:
             "/etc/sysconfig/NAME": _VARIABLES + _OPENSEARCH_VARIABLES,
             "/var/lib/NAME/performance_analyzer_enabled.conf": "true\n",
         }
-        if self.kind == "deb":  # it has both files, and they differ
+        if self.kind == "deb":  # the deb has both environment files, and they differ
             files[self.environment] = _VARIABLES + (_OPENSEARCH_VARIABLES if self._release >= (3,) else "")
         if self._release < _WITHOUT_RCA:
             files["/var/lib/NAME/rca_enabled.conf"] = "true\n"

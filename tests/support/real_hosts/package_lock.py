@@ -1,4 +1,4 @@
-"""Hold the lock of dpkg or rpm on a host, like a package manager that is waiting at a prompt."""
+"""Helpers that hold the dpkg or rpm lock on a host, like a package manager that is waiting at a prompt."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ signal.pause()
 
 
 def install_lock_unit(rack: Rack, host: str, kind: str) -> None:
-    """Add LOCK_UNIT, which holds the lock while it is active."""
+    """Install a systemd unit that holds the package manager's lock while it is active."""
     program = "/usr/local/bin/hold-lock"
     unit = f"[Service]\nType=notify\nNotifyAccess=all\nExecStart={program} {_FILES[kind]}"
     rack.run(host, f"sudo install /dev/stdin {program}", _HOLDER)
@@ -31,7 +31,7 @@ def install_lock_unit(rack: Rack, host: str, kind: str) -> None:
 
 @contextmanager
 def holding_lock(rack: Rack, host: str, kind: str) -> Iterator[None]:
-    """Hold the lock. Meanwhile the host's clock runs fast, so that the agent's two-minute wait takes seconds."""
+    """Hold the package manager's lock. The host's clock runs fast, so the agent's two-minute wait takes seconds."""
     install_lock_unit(rack, host, kind)
     rack.clock(host, 0)
     rack.run(host, f"sudo systemctl start {LOCK_UNIT}")

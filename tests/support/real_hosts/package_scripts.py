@@ -7,7 +7,7 @@ from __future__ import annotations
 
 Release = tuple[int, ...]
 
-ROOT_OWNS_HOME = (2, 13)  # earlier OpenSearch packages give the programs to the service user
+ROOT_OWNS_HOME = (2, 13)  # in earlier OpenSearch packages, the service user owns the binaries
 
 # `old` is empty in a first installation.
 _DETECT_UPGRADE = {"deb": "old=$2\n", "rpm": 'old=$(test "$1" = 1 || echo yes)\n'}
@@ -138,6 +138,6 @@ def build_elasticsearch_scripts(release: Release, kind: str) -> dict[str, str]:
     }
     if kind == "deb":
         scripts["postinst"] = _DETECT_UPGRADE[kind] + _SET_PERMISSIONS + configure + finish
-    else:  # the old release's libraries are only gone at the end of the transaction
+    else:  # the old release's libraries are not removed until the end of the transaction
         scripts |= {"postinst": _DETECT_UPGRADE[kind] + configure, "posttrans": "old=yes\n" + finish}
     return {name: _READ_ENVIRONMENT + text for name, text in scripts.items()}

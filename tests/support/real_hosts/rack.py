@@ -44,7 +44,7 @@ PROJECT = Path(__file__).parents[3]
 _COMMAND = "python -m tests.support.real_hosts.rack"
 BACKUPS = "/srv/backups"
 _DATA = "var/lib/opensearch"  # where `disk` mounts the data disk
-_DISK = "volatile,redirect_dir=on"  # without the latter, nobody could rename a folder of a saved disk
+_DISK = "volatile,redirect_dir=on"  # redirect_dir allows renaming the directories of a saved disk
 _BOOT_S = 300
 _END_S = 60
 _COMMAND_S = 600
@@ -53,7 +53,7 @@ _HOST_KEY = "ssh_host_ed25519_key"
 
 
 def _groups() -> Path:
-    """Return the folder of the root control group, where all racks have theirs."""
+    """Return the cgroup v2 mount point, under which each rack has its control group."""
     for line in Path("/proc/mounts").read_text().splitlines():
         _, where, kind, *_ = line.split()
         if kind == "cgroup2":
@@ -66,9 +66,9 @@ def _processes(group: Path) -> list[int]:
 
 
 def _end(group: Path) -> None:
-    """Kill all processes of a control group at once, then remove the group.
+    """Kill all processes in a control group, and then remove the group.
 
-    Dying processes hold the group for a moment, so this function tries until the group is gone.
+    Exiting processes keep the group busy for a moment, so the removal is retried.
     """
     limit = time.monotonic() + _END_S
     while group.exists():
@@ -84,7 +84,7 @@ def _end(group: Path) -> None:
 
 
 def _start(group: Path, *command: object, log: Path) -> None:
-    """Start a command in its own control group. The command continues after this process ends."""
+    """Start a command in its own control group. The command outlives the calling process."""
     group.mkdir(parents=True, exist_ok=True)
     words = ["sh", "-c", 'echo $$ >"$0" && exec "$@"', group / "cgroup.procs", *command]
     with log.open("ab") as out:
@@ -94,7 +94,7 @@ def _start(group: Path, *command: object, log: Path) -> None:
 
 
 def _enter_network(namespace: int) -> None:
-    """Put this thread, and all threads and processes that it starts from now on, on another network."""
+    """Move this thread, and the threads and processes that it starts later, into another network namespace."""
     libc = ctypes.CDLL(None, use_errno=True)
     if libc.setns(namespace, _CLONE_NEWNET) != 0:
         raise OSError(ctypes.get_errno(), "cannot enter the hosts' network")
@@ -102,13 +102,13 @@ def _enter_network(namespace: int) -> None:
 
 @dataclass(frozen=True)
 class Rack:
-    """The hosts of one folder. They are named h1, h2 and so on."""
+    """A group of test hosts, named h1, h2 and so on, whose files are in one directory."""
 
     home: Path
 
     @property
     def _group(self) -> Path:
-        """The control group of all our processes. It outlives the process that started them."""
+        """The control group that contains all of the rack's processes. It outlives the process that started them."""
         return _groups() / ("hosts" + str(self.home.resolve()).replace("/", "-"))
 
     @property
@@ -117,7 +117,7 @@ class Rack:
 
     @property
     def _holder(self) -> int:
-        """The pid of the idle process that holds the rack's namespaces."""
+        """The PID of the idle process that keeps the rack's namespaces alive."""
         pids = _processes(self._group / "rack")
         if not pids:
             raise RuntimeError(f"no hosts are running in {self.home}; start some: {_COMMAND} up 3")
@@ -132,7 +132,10 @@ class Rack:
         subprocess.run(self._inside("sh", "-ec", script), check=True, timeout=_COMMAND_S)
 
     def up(self, count: int, system: Path | None = None) -> None:
-        """Boot the hosts, and wait until all of them answer. `system`: one of `systems.py` instead of Debian 12."""
+        """Boot the hosts and wait until all of them accept SSH connections.
+
+        `system`: an operating system from `systems.py` to use instead of Debian 12.
+        """
         from tests.support.real_hosts import packages  # noqa: PLC0415  (slow to import, and other verbs do not need it)
 
         if not 1 <= count <= HOSTS_MAX:
@@ -159,7 +162,7 @@ class Rack:
             self.wait(name)
 
     def _configure_ssh(self, names: list[str]) -> None:
-        """Write `ssh_config` and `known_hosts`, with which a client reaches the hosts."""
+        """Write the `ssh_config` and `known_hosts` files for connecting to the hosts."""
         known = [
             f"{address(name)},{name} {(self.home / name / _HOST_KEY).with_suffix('.pub').read_text()}" for name in names
         ]
@@ -172,7 +175,7 @@ class Rack:
         )
 
     def _hold(self) -> None:
-        """Start the idle process that holds the rack's namespaces, and make the network in them."""
+        """Start the idle process that keeps the rack's namespaces alive, and set up the network in them."""
         group = self._group / "rack"
         _start(group, "unshare", "--mount", "--net", "sleep", "infinity", log=self.home / "rack.log")
         limit = time.monotonic() + _BOOT_S
@@ -180,14 +183,14 @@ class Rack:
             if time.monotonic() > limit:
                 raise RuntimeError(f"the rack did not start within {_BOOT_S} s; read {self.home / 'rack.log'}")
             time.sleep(0.01)
-        # An empty /run and a plain cgroup v2 give systemd-nspawn the same surroundings on every machine.
+        # An empty /run and a plain cgroup v2 give systemd-nspawn the same environment on every machine.
         self._do(f"""
             mount -t tmpfs tmpfs /run && mount -t cgroup2 cgroup2 /sys/fs/cgroup
             ip link set lo up && ip link add br0 type bridge
             ip address add {NET}.1/24 dev br0 && ip link set br0 up""")
 
     def _connect(self, name: str) -> None:
-        """Create a host's network port and its SSH key."""
+        """Create a host's network interface and SSH host key."""
         (self.home / name).mkdir()
         host_key = self.home / name / _HOST_KEY
         subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-C", name, "-f", host_key], check=True)
@@ -198,7 +201,7 @@ class Rack:
             ip -n {name} link set lo up && ip -n {name} link set eth0 up""")
 
     def renew(self, name: str, start: Path | None = None) -> None:
-        """Power the host off and give it a new disk. `start`: the disk has the content of this saved disk."""
+        """Power off the host and give it a fresh disk. `start` is an optional saved disk to initialize it from."""
         home = self.home / name
         _end(self._group / name)
         for folder in ("disk", "work"):
@@ -213,15 +216,15 @@ class Rack:
             shutil.copy(home / file, home / "disk/etc/ssh")
 
     def boot(self, name: str, *, wait: bool = True) -> None:
-        """Switch a host on. `wait`: return when SSH answers."""
+        """Power on a host. If `wait` is true, wait until it accepts SSH connections."""
         if _processes(self._group / name):
             raise RuntimeError(f"{name} is already running; to restart it, power it off first")
         _end(self._group / name)
         self._port(name, "up")
         home = self.home / name
         below = [folder.resolve() for folder in (home / "start", self.home / "system") if folder.exists()]
-        # The mounts end with the host. The disk is volatile, which means that it ignores fsync: no host outlives this
-        # machine. systemd-nspawn ends with 133 when the host reboots, so start it again.
+        # The mounts disappear with the host. The disk is volatile (it ignores fsync), because no host outlives this
+        # machine. systemd-nspawn exits with code 133 when the host reboots, so restart it in that case.
         run = f"""
             cd {home} && rm -rf work && mkdir -p work root && mkdir -p -m 1777 ../backups
             mount -t overlay -o lowerdir={":".join(map(str, below))},upperdir=disk,workdir=work,{_DISK} {name} root
@@ -237,7 +240,7 @@ class Rack:
             self.wait(name)
 
     def wait(self, name: str) -> None:
-        """Wait until the host answers over SSH."""
+        """Wait until the host accepts SSH connections."""
         limit = time.monotonic() + _BOOT_S
         while self.ssh(name, "true", stderr=subprocess.DEVNULL).returncode != 0:
             if time.monotonic() > limit:
@@ -248,19 +251,19 @@ class Rack:
     def ssh(
         self, name: str, *command: str, timeout: float | None = _COMMAND_S, **options: Any
     ) -> subprocess.CompletedProcess[bytes]:
-        """Run a command on a host as `ops`, with the options of subprocess.run."""
+        """Run a command on a host as `ops`. Keyword arguments are passed to `subprocess.run`."""
         words = self._inside("ssh", "-F", self.home / "ssh_config", name, *command, namespaces=("--net",))
         return subprocess.run(words, check=False, timeout=timeout, **options)
 
     def run(self, name: str, script: str, stdin: bytes = b"") -> str:
-        """Run a shell script on a host as `ops`, and return what it prints. It must succeed."""
+        """Run a shell script on a host as `ops`, assert that it succeeded, and return its stdout."""
         done = self.ssh(name, script, capture_output=True, input=stdin)
         printed = done.stdout.decode()
         assert done.returncode == 0, f"{name}: {script!r} ended with {done.returncode}: {printed}{done.stderr.decode()}"
         return printed
 
     def edit(self, name: str, command: str, *lines: str) -> None:
-        """Run a command that opens an editor in a terminal, and write these lines there."""
+        """Run a command that opens an editor in a terminal, and have the editor write the given lines."""
         editor = f"#!/bin/sh\nfor file; do :; done\nprintf '%s\\n' {shlex.join(lines)} >\"$file\"\n"
         self.run(name, "sudo install -m 755 /dev/stdin /usr/local/bin/editor", editor.encode())
         done = self.ssh(name, "-tt", command, stdin=subprocess.DEVNULL, capture_output=True)
@@ -270,19 +273,19 @@ class Rack:
         self._do(f"ip link set dev {name} {state}")
 
     def cut(self, name: str) -> None:
-        """Unplug the host's network cable."""
+        """Disconnect the host from the network, as if its cable were unplugged."""
         self._port(name, "down")
 
     def kill(self, name: str) -> None:
-        """Power a host off without warning."""
-        self.cut(name)  # first, or the kernel would close the dying processes' connections properly
+        """Power off a host without a clean shutdown."""
+        self.cut(name)  # first, or the kernel would close the killed processes' connections cleanly
         _end(self._group / name)
 
     def part(self, name: str, *, parted: bool = True) -> None:
-        """Separate a host from the other hosts, or reconnect it.
+        """Partition a host from the other hosts, or end the partition.
 
-        The host sends its packets for the others to a hardware address that does not exist. So it gets silence and no
-        error, as in a real partition.
+        The host sends packets for the others to a nonexistent MAC address, so they are dropped without an error, as in
+        a real network partition.
         """
         for other in {path.name for path in self.home.glob("h[1-9]")} - {name}:
             neighbour = f"{address(other)} dev eth0"
@@ -292,12 +295,12 @@ class Rack:
                 self._do(f"ip -n {name} neigh del {neighbour} 2>/dev/null || true")
 
     def join(self, name: str) -> None:
-        """Plug the host's network cable in, and undo `part`."""
+        """Reconnect the host to the network and end any partition."""
         self._port(name, "up")
         self.part(name, parted=False)
 
     def clock(self, name: str, offset_s: int) -> None:
-        """Let all programs that the host starts from now on read a wrong time."""
+        """Shift the clock by `offset_s` seconds for all programs that the host starts from now on."""
         self.run(
             name,
             f"echo {offset_s} | sudo tee /etc/clock_offset && "
@@ -305,22 +308,22 @@ class Rack:
         )
 
     def network_statistics(self) -> str:
-        """Return the kernel's table of all network ports. What a host sends, its port receives."""
+        """Return the rack's /proc/net/dev table. Traffic that a host sends counts as received on its bridge port."""
         return Path(f"/proc/{self._holder}/net/dev").read_text()
 
     def disk(self, name: str, size: str) -> None:
-        """Give a host its own empty data disk from its next boot on."""
+        """Give a host a separate, empty data disk, starting with its next boot."""
         image = self.home / name / "data.img"
         subprocess.run(["truncate", "-s", size, image], check=True)
         subprocess.run(["mkfs.ext4", "-q", "-m", "0", image], check=True)
 
     def running(self) -> dict[str, int]:
-        """Return the running hosts, and how many processes each has."""
+        """Return the number of processes on each running host."""
         counts = {path.name: len(_processes(path)) for path in sorted(self._group.glob("h[1-9]"))}
         return {name: count for name, count in counts.items() if count}
 
     def down(self) -> None:
-        """Stop and remove all hosts, also after a crash."""
+        """Stop and remove all hosts, including any that a crash left behind."""
         _end(self._group)
         for path in self.home.glob("h[1-9]"):
             shutil.rmtree(path)
@@ -331,7 +334,7 @@ class Rack:
 
     @contextmanager
     def network(self) -> Iterator[None]:
-        """Put this thread on the hosts' network, with all threads and processes that it starts in this block."""
+        """Temporarily move this thread, and any threads and processes that it starts, to the hosts' network."""
         with Path("/proc/thread-self/ns/net").open() as own, Path(f"/proc/{self._holder}/ns/net").open() as ours:
             _enter_network(ours.fileno())
             try:
@@ -341,7 +344,10 @@ class Rack:
 
     @contextmanager
     def membership(self) -> Iterator[None]:
-        """Put this process into the rack's control group. If it is killed, `down` ends all that it started."""
+        """Temporarily move this process into the rack's control group.
+
+        If the process is killed, `down` then terminates everything that it started.
+        """
         line = next(line for line in Path("/proc/self/cgroup").read_text().splitlines() if line.startswith("0::"))
         before, group = _groups() / line.removeprefix("0::/"), self._group / "tests"
         group.mkdir(parents=True, exist_ok=True)
@@ -352,19 +358,19 @@ class Rack:
             (before / "cgroup.procs").write_text(str(os.getpid()))
 
     def execute(self, *command: str) -> None:
-        """Replace this process by a command on the hosts' network. The command ends with the rack."""
+        """Replace this process with a command on the hosts' network. The command is killed when the rack is removed."""
         with self.membership(), self.network():
             os.execvp(command[0], command)
 
 
 def address(name: str) -> str:
-    """Return the address of a host."""
+    """Return the IP address of a host."""
     return f"{NET}.1{name[1:]}"
 
 
 @contextmanager
 def temporary_rack(count: int, system: Path | None = None) -> Iterator[Rack]:
-    """Boot hosts for this process, and put it on their network. All of it ends with this process, however that ends."""
+    """Boot temporary hosts and join their network. They are removed even if this process is killed."""
     rack = Rack(Path(tempfile.mkdtemp(prefix="shardlift-hosts-")))
     # The guard removes the rack when its stdin closes. The kernel closes it even if this process is killed.
     guard = subprocess.Popen(
@@ -384,7 +390,7 @@ def temporary_rack(count: int, system: Path | None = None) -> Iterator[Rack]:
 
 
 def own_rack() -> Rack:
-    """Return the rack in the folder HOSTS_DIR."""
+    """Return the rack in the directory that the HOSTS_DIR variable specifies."""
     return Rack(Path(os.environ.get("HOSTS_DIR", "/var/tmp/shardlift-hosts")).absolute())
 
 
@@ -397,7 +403,7 @@ def _purge(rack: Rack) -> None:
 
 
 def main(verb: str = "help", *words: str) -> int:
-    """Run one verb. `ssh` returns the exit code of its command."""
+    """Run a subcommand and return its exit code. For SSH, that is the exit code of the remote command."""
     rack = own_rack()
     match verb, words:
         case "up", (count,):

@@ -19,12 +19,18 @@ def record_hosts(books: Books) -> dict[str, Files]:
 
 
 def use_new_version(books: Books, host: str) -> None:
-    """Renew the certificate and word lists, which must stay, and add a JVM option, which must be set aside."""
+    """Make configuration changes that a later recovery has to handle.
+
+    The renewed certificate and word lists must be preserved, and the new JVM option must be set aside.
+    """
     books.rack.run(host, f"sudo {RENEW} && echo {_NEW_OPTION} | sudo tee -a {CONFIG}/jvm.options")
 
 
 def assert_recovered(books: Books, before: dict[str, Files], recovered: str, *allowed: str) -> None:
-    """The old version is serving, and all hosts are as before, except for the renewed files on the recovered one."""
+    """Assert that the old version is serving and that the hosts are unchanged.
+
+    The only exception is the renewed files on the recovered host.
+    """
     assert versions_of(books) == [VERSION] * len(books.hosts)
     assert books.call("GET", "/_cluster/health").json()["status"] == "green"
     assert not any(books.call("GET", "/_cluster/settings").json().values())

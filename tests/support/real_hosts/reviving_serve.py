@@ -1,7 +1,7 @@
-"""A server that starts again whenever it was killed: `python -m tests.support.real_hosts.reviving_serve HOME POINTS`.
+"""A server that restarts whenever it is killed: `python -m tests.support.real_hosts.reviving_serve HOME POINTS`.
 
-POINTS says where it kills itself (`../engine/crashing_serve.py`). The import of its modules takes most of the time
-of a start. So this process imports them once, and each server is a fork of it.
+POINTS lists the events at which it kills itself (see `../engine/crashing_serve.py`). Imports dominate the startup time,
+so this process imports the modules once and forks each server.
 """
 
 from __future__ import annotations
@@ -18,11 +18,11 @@ _SET_DEATH_SIGNAL = 1
 
 
 def revive(home: Path, points: Path) -> int:
-    """Return the exit code of the first server that ends in another way."""
+    """Restart the server after each SIGKILL. Return its exit code when it exits for any other reason."""
     while True:
         pid = os.fork()
         if pid == 0:
-            ctypes.CDLL(None).prctl(_SET_DEATH_SIGNAL, signal.SIGKILL)  # it ends with this process
+            ctypes.CDLL(None).prctl(_SET_DEATH_SIGNAL, signal.SIGKILL)  # die with the parent process
             os._exit(main(home, points))
         code = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
         if code != -signal.SIGKILL:

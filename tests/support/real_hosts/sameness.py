@@ -1,4 +1,4 @@
-"""Compare all that two hosts have, to prove that a node is the same on its new host."""
+"""A full comparison of two hosts, which verifies that a node is identical after a move to a new host."""
 
 from __future__ import annotations
 
@@ -7,7 +7,8 @@ from collections.abc import Collection
 
 from tests.support.real_hosts.rack import Rack
 
-# What no two hosts have alike, and what programs write while they run. The folders for data and logs themselves count.
+# Paths that differ between any two hosts, or that programs write at run time. The data and log directories themselves
+# are still compared.
 _OF_THE_HOST = (
     *("/proc", "/sys", "/dev", "/run", "/tmp", "/srv", "/home", "/root", "/var/tmp", "/var/cache", "/var/log/*.log"),
     *("/var/log/apt", "/var/log/journal", "/var/log/*tmp", "/var/log/lastlog", "/var/log/faillog", "/var/lib/apt"),
@@ -30,7 +31,7 @@ _OF_THE_PLACE = re.compile(
 
 
 def all_of(rack: Rack, host: str, engine: str = "opensearch") -> dict[str, str]:
-    """Return each file of the host with owner, mode and content, and how its engine is installed and runs."""
+    """Return the owner, mode and digest of each file on the host, and the engine's package and service state."""
     lines = rack.run(host, _ALL.replace("ENGINE", engine)).splitlines()
     found = dict(line.split("\t", 1) for line in lines)
     settings = rack.run(host, f"sudo cat /etc/{engine}/{engine}.yml").splitlines()
@@ -39,6 +40,6 @@ def all_of(rack: Rack, host: str, engine: str = "opensearch") -> dict[str, str]:
 
 
 def assert_same(old: dict[str, str], new: dict[str, str], *, own: Collection[str]) -> None:
-    """`own`: the files with the host's own certificate and key. Their content must differ, and nothing else."""
+    """Assert that two hosts differ only in the contents of `own`, their certificate and key files."""
     different = {name: (old.get(name), new.get(name)) for name in old | new if old.get(name) != new.get(name)}
     assert different.keys() == {f"content of {path}" for path in own}, "\n".join(map(str, different.items()))

@@ -1,4 +1,4 @@
-"""Data with which the answers of two versions differ, and the command that compares them."""
+"""Test data for which two engine versions return different results, and helpers that run the comparison."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from tests.support.real_hosts.books import Books
 _COMPARED_S = 900
 PATCH = "opensearch:2.19.5"
 SECRET = "zebrafinch"
-"""Most documents have this word. It must appear nowhere without --show-values."""
+"""A word that most documents contain. It must not appear in any output unless --show-values is given."""
 _WORDS = [
     SECRET,
     *(f"{one}{two}" for one in ("bo", "ka", "mi", "ru", "te") for two in ("lan", "rix", "som", "vu", "x")),
@@ -45,7 +45,7 @@ _ANALYSIS = {"analyzer": {"plain": {"tokenizer": "standard", "filter": ["dull"]}
 
 
 def create(books: Books, name: str, fields: dict[str, Any], **settings: object) -> None:
-    """Create an index whose analyzer needs a word list in the configuration of the nodes."""
+    """Create an index whose analyzer requires a stop word file in the nodes' configuration directory."""
     for host in books.hosts:
         words = f"/etc/{books.engine}/dull.txt"
         books.rack.run(host, f"echo box | sudo install -m 640 -g {books.engine} /dev/stdin {words}")
@@ -82,7 +82,7 @@ def goods(count: int, seed: int = 1) -> list[dict[str, Any]]:
 
 
 def fill(books: Books, count: int = 12_000) -> None:
-    """Create `shop`, an empty index of the same shape, and `letters` with German dates."""
+    """Create the `shop` index, an empty index with the same mapping, and a `letters` index with German dates."""
     for name, fields in (("shop", SHOP), ("shop-next", SHOP), ("letters", LETTERS)):
         create(books, name, fields)
     write(books, "shop", goods(count))
@@ -91,7 +91,7 @@ def fill(books: Books, count: int = 12_000) -> None:
 
 
 def delete_some(books: Books) -> None:
-    """Delete documents of `shop`, which stay in its segments."""
+    """Delete some documents from the `shop` index, so that its segments contain deletions."""
     for hit in books.call("GET", "/shop/_search?size=20&_source=false").json()["hits"]["hits"]:
         books.call("DELETE", f"/shop/_doc/{hit['_id']}").raise_for_status()
 
@@ -102,13 +102,13 @@ def take_snapshot(books: Books) -> None:
 
 
 def patch_release() -> Path:
-    """Return a repository for apt with PATCH. Call it before this process is on the network of the hosts."""
+    """Return an apt repository with the patch release. Call this before joining the hosts' network."""
     make = partial(packages._make_debs, references=[PATCH], fill=_without_security)
     return complete(packages.share() / "repo-patch", make)
 
 
 def _without_security(reference: str, root: Path) -> Path:
-    """No source of ours has the security plugin of this release. The sandbox would switch it off."""
+    """Unpack a release without its security plugin, which is unavailable. The sandbox would disable it anyway."""
     store, image = ImageStore(shared_images()), Catalogue(shared_images()).find(reference)
     store.pull(image)
     engine = Path(shutil.copytree(store.unpack(image), root / str(image.version), symlinks=True))
@@ -123,7 +123,7 @@ def offer_patch(books: Books) -> None:
 
 
 def begin(home: Path, folder: Path, to: str, *options: str) -> Shardlift:
-    """Start the command. It writes to the files `output` and `errors`, which are in `folder`."""
+    """Start `shardlift compare`, with its stdout and stderr redirected to files in the given directory."""
     output, errors = folder / "output", folder / "errors"
     for file in (output, errors):
         file.unlink(missing_ok=True)
@@ -131,7 +131,7 @@ def begin(home: Path, folder: Path, to: str, *options: str) -> Shardlift:
 
 
 def compare(home: Path, folder: Path, to: str, *options: str) -> dict[str, Any]:
-    """Return the verdict. Its exit code must fit."""
+    """Run a comparison, assert that its exit code matches its result, and return the JSON report."""
     code = begin(home, folder, to, "--json", *options).wait(_COMPARED_S)
     assert code in {0, 3}, (folder / "errors").read_text()
     found: dict[str, Any] = json.loads((folder / "output").read_text())

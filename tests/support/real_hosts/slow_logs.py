@@ -1,4 +1,4 @@
-"""Record search slow logs on a real node, as the manual describes it."""
+"""Helpers that record search slow logs on a real node, as described in the manual."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def create_journal(books: Books) -> None:
 
 
 def record(books: Books, file: Path) -> Path:
-    """Run SEARCHES, and write all layouts of the slow log into one gzip file."""
+    """Run the sample searches, and write all formats of the slow log to one gzip file."""
     logs = f"/var/log/{books.engine}/*_index_search_slowlog.*"
     books.rack.run("h1", f"sudo sh -c 'truncate -s 0 {logs}'")
     books.call("PUT", f"/{INDEX}/_settings", {_THRESHOLD: "0ms"}).raise_for_status()

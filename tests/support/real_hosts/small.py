@@ -1,7 +1,7 @@
-"""Run the cluster `books` with one, two or three nodes: OpenSearch 2.19.4 or Elasticsearch 7.17, both from apt.
+"""The `books` cluster with one to three nodes of OpenSearch 2.19.4 or Elasticsearch 7.17, installed with apt.
 
-Each node is master-eligible, holds data, and may keep snapshots in /srv/backups. The hosts' sources also offer the
-release in TARGETS. The first run installs a cluster and saves its disks. Later runs only boot copies of them.
+Each node is master-eligible, holds data, and can store snapshots in /srv/backups. The hosts' repositories also offer
+the release in `TARGETS`. The first run installs a cluster and saves its disks. Later runs only boot copies of them.
 """
 
 from __future__ import annotations
@@ -40,12 +40,13 @@ sudo systemctl enable -q --now --no-block elasticsearch
 
 
 def open_small_books(rack: Rack, engine: str, count: int, role: Mapping[str, object] | None = None) -> Books:
-    """Return the cluster on the first hosts of this rack, as new. This process must be on the hosts' network.
+    """Return a cluster on the rack's first `count` hosts, reset to its initial state.
 
-    `role`: that of LOGIN, instead of the one for upgrades. /srv/backups is empty, and so are the other hosts.
+    This process must be on the hosts' network. `role` replaces the upgrade role of Shardlift's account. /srv/backups
+    and the other hosts are wiped.
     """
     modules = (base, package_files, package_scripts, packages, books, archives, sys.modules[__name__])
-    name = f"{engine}-{count}-{datetime.now(UTC):%Y-%m}"  # the certificates last for 90 days
+    name = f"{engine}-{count}-{datetime.now(UTC):%Y-%m}"  # the certificates are valid for 90 days
     cluster = Books(rack, Path(), engine, VERSIONS[engine], hosts=HOSTS[:count])
     saved = base.shared(name, [Path(str(module.__file__)) for module in modules], partial(_make, cluster))
     cluster = replace(cluster, saved=saved)

@@ -12,7 +12,7 @@ _CERTS = "/etc/opensearch/certs"
 
 @pytest.fixture
 def spare(fake_books: Books) -> Books:
-    """The cluster, and a new spare host with the same package source."""
+    """The fake cluster, plus a fresh spare host that uses the same package repository."""
     rack = fake_books.rack
     rack.join(SPARE)
     rack.boot(SPARE)
@@ -21,7 +21,7 @@ def spare(fake_books: Books) -> Books:
 
 
 def give_certificate(books: Books, host: str = SPARE) -> None:
-    """Put a certificate for the host where the nodes have theirs."""
+    """Install the host's certificate and key at the paths that the nodes use."""
     for file in ("pem", "key"):
         content = (books.ca.parent / f"{host}.{file}").read_bytes()
         books.rack.run(host, f"sudo mkdir -p {_CERTS} && sudo tee {_CERTS}/node.{file} >/dev/null", content)

@@ -1,9 +1,9 @@
-"""Makes each call of a command to a host fail in turn, once and permanently.
+"""A failure sweep: each call that a command makes to a host fails in turn, both once and permanently.
 
-Every run must end with all nodes serving, or print a command that gets there. No foreign file may change.
+Every run must end with all nodes serving, or print a command that achieves that. Unrelated files must not change.
 
-The calls come from a run without faults. To save time, the printed command runs with the next fault already in place,
-so one task meets many faults before it must succeed. `SWEEP_FROM=20` skips the first 20 calls.
+The list of calls comes from a run without faults. To save time, the printed command runs with the next fault already
+injected, so one task encounters many faults before it must succeed. `SWEEP_FROM=20` skips the first 20 calls.
 """
 
 from __future__ import annotations
@@ -31,7 +31,10 @@ _RECOVERY_COMMAND = re.compile(r"^ +shardlift (task retry .*)", re.MULTILINE)
 
 
 def find_trigger(calls: list[str], position: int) -> list[str]:
-    """Return this call with as many predecessors as distinguish it from all earlier calls, and at least one."""
+    """Return the shortest call sequence that ends at `position` and does not occur earlier.
+
+    It includes at least one preceding call, if there is one.
+    """
     for start in reversed(range(position)):
         trigger = calls[start : position + 1]
         if all(calls[earlier : earlier + len(trigger)] != trigger for earlier in range(start)):
@@ -40,7 +43,10 @@ def find_trigger(calls: list[str], position: int) -> list[str]:
 
 
 class Sweep(ABC):
-    """Runs one command repeatedly on the same cluster. Shardlift itself restores the starting state."""
+    """A base class that repeatedly runs one command on the same cluster, with a different fault each time.
+
+    Shardlift itself restores the initial state between runs.
+    """
 
     words: tuple[str, ...]
     name: str
@@ -48,7 +54,10 @@ class Sweep(ABC):
     node_count: int
 
     def __init__(self, operator: Any, agent: Any, host: str) -> None:
-        """`operator`: like `Operator`, with the cluster adopted as `name`. `agent`: like `InstalledAgent`."""
+        """Set up a sweep of the cluster that is adopted as `name`.
+
+        `operator` must behave like `Operator`, and `agent` like `InstalledAgent`.
+        """
         self.operator, self.agent, self.home, self.host = operator, agent, operator.home, host
         self._foreign = self.list_foreign_files()
         self._printed_command: Sequence[str] = ()
@@ -57,7 +66,7 @@ class Sweep(ABC):
 
     @abstractmethod
     def prepare(self) -> None:
-        """Get ready for the command, and set `host` to the host that it will change."""
+        """Prepare the cluster for the command, and set `host` to the host that the command will change."""
 
     @abstractmethod
     def call(self, method: str, path: str) -> httpx.Response:
@@ -65,7 +74,7 @@ class Sweep(ABC):
 
     @abstractmethod
     def list_foreign_files(self) -> object:
-        """Return the state of all files that Shardlift must leave alone."""
+        """Return the state of all files that Shardlift must not modify."""
 
     @abstractmethod
     def assert_restored(self) -> None:
@@ -76,7 +85,7 @@ class Sweep(ABC):
         print("==== calls:", *calls)
         assert {"stop", "start"} <= {*calls}
         repeated = self.fail_each(calls, range(int(os.environ.get("SWEEP_FROM", "0")), len(calls)), permanent=True)
-        self.fail_each(calls, repeated, permanent=False)  # for all others, that would be the same run again
+        self.fail_each(calls, repeated, permanent=False)  # for other calls, this would repeat the same run
         assert self.hidden_causes == [], "the output must show the agent's error"
 
     def list_versions(self) -> list[str]:
@@ -92,7 +101,7 @@ class Sweep(ABC):
         return calls
 
     def fail_each(self, calls: list[str], positions: Sequence[int], *, permanent: bool) -> list[int]:
-        """Return the positions of the calls whose verb failed more than once."""
+        """Inject a failure at each position. Return the positions at which the same verb failed more than once."""
         repeated = []
         for position in positions:
             print(f"==== {time.strftime('%X')} call {position}, {calls[position]}, {permanent=}")
@@ -133,12 +142,12 @@ class Sweep(ABC):
             found = _RECOVERY_COMMAND.findall(printed)
             assert found, "the task has failed, and no command was printed"
             self._printed_command = found[-1].split()
-            if task["kind"] == "ROLLING_BACK" and "rollback" not in self.words:  # an automatic one
+            if task["kind"] == "ROLLING_BACK" and "rollback" not in self.words:  # an automatic rollback
                 self.finish()
         return failures
 
     def finish(self) -> None:
-        """Run the last printed command without a fault. All nodes must then serve. Restore the starting state."""
+        """Run the last suggested command without faults, assert that all nodes serve, and restore the initial state."""
         if self._printed_command:
             self.operator.run(*self._printed_command)
             self._printed_command = ()
@@ -150,7 +159,10 @@ class Sweep(ABC):
         self.assert_restored()
 
     def _run_with_fault(self, words: Sequence[str]) -> tuple[int, str]:
-        """Return exit code and output. If the task reports that it is waiting because of the fault, remove that."""
+        """Run the command and return its exit code and output.
+
+        If the task reports that it is waiting because of the injected fault, remove the fault.
+        """
         output = self.home / "output"
         output.write_text("")
         process = Shardlift(self.home, *words, output=output)

@@ -1,4 +1,4 @@
-"""Build other operating systems for the test hosts, by upgrading a copy of the Debian 12 base system."""
+"""Additional operating systems for the test hosts, built by upgrading a copy of the Debian 12 base system."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ def build_debian_13() -> Path:
 
 
 def build_uutils_system() -> Path:
-    """Return the root directory of Debian 13 with its packages of uutils and sudo-rs."""
+    """Return the root directory of a Debian 13 system that uses uutils and sudo-rs."""
     derive = partial(_derive_system, build_debian_13(), _USE_RUST_TOOLS)
     return base.shared("uutils", _SOURCES, derive) / "system"
 
@@ -66,7 +66,7 @@ def _find_mirror() -> str:
 
 
 def _derive_system(parent: Path, script: str, directory: Path) -> None:
-    """Copy a system into `directory`, and run a script in it. There, `$apt` installs from Debian 13."""
+    """Copy a system into `directory` and run a script inside it, where `$apt` installs from Debian 13."""
     subprocess.run(["cp", "-a", parent, directory / "system"], check=True)
     for name in ("empty", "work", "root"):
         (directory / name).mkdir()

@@ -1,4 +1,4 @@
-"""Hosts with the fake engine, and with everything that a careless recovery could damage."""
+"""Hosts with the fake engine and many unrelated files, links and mounts that a faulty recovery could damage."""
 
 from __future__ import annotations
 

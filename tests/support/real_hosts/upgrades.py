@@ -1,4 +1,4 @@
-"""What tests share that upgrade the cluster `books` over SSH."""
+"""Helpers for tests that upgrade the `books` cluster over SSH."""
 
 from __future__ import annotations
 
@@ -29,10 +29,10 @@ from tests.support.real_hosts.rack import Rack, address
 UPGRADE_S = 1500
 REPLACED = "/var/lib/shardlift-replaced"
 _TIDY_S = 120
-# All that the agent may leave behind: nothing.
+# Lists the files that the agent has left behind. There must be none.
 _LEFT = "sudo find /run/shardlift* /var/lib/shardlift* /etc/systemd/system -path '*shardlift*' 2>/dev/null; true"
 _OWN = "sudo sh -c 'cd /etc/{0} && find certs jvm.options.d {0}.yml -type f | sort | xargs sha256sum'"
-# The node gets its package from dnf instead of apt, and keeps its data and its configuration.
+# Reinstalls the package with dnf instead of apt, preserving the node's data and configuration.
 _AS_RPM = """
 set -e
 sudo systemctl stop opensearch
@@ -49,7 +49,7 @@ _OWN_OPTION = "-Dbooks.mark=own"
 
 
 class RevivingServer(Server):
-    """It kills itself at these points, and starts again each time (`reviving_serve.py`)."""
+    """A server that kills itself at the given events and restarts each time (see `reviving_serve.py`)."""
 
     def __init__(self, home: Path, points: Path) -> None:
         super().__init__(home)
@@ -57,7 +57,7 @@ class RevivingServer(Server):
 
 
 def shown(home: Path, task_id: str) -> dict[str, Any] | None:
-    """Return the task, or None while no server answers. Unlike a command, this takes hardly any processor time."""
+    """Return the task, or None if no server responds. This uses far less CPU time than a CLI command."""
     server = own_server(home)
     try:
         return None if server is None else Client(server).get("tasks", task_id)
@@ -66,7 +66,7 @@ def shown(home: Path, task_id: str) -> dict[str, Any] | None:
 
 
 def approve(home: Path, task_id: str) -> None:
-    """Approve what the task waits for. If the server dies meanwhile, the next look at the task shows it."""
+    """Approve the waiting task. Errors are ignored, because the next poll shows whether the approval was stored."""
     server = own_server(home)
     with suppress(ShardliftError):
         if server is not None:
@@ -74,7 +74,7 @@ def approve(home: Path, task_id: str) -> None:
 
 
 async def ended(home: Path, server: Server, task_id: str) -> dict[str, Any]:
-    """Approve the canary, and return the task at its end."""
+    """Wait for the task to end, approving the canary when needed, and return the task."""
     end_s = time.monotonic() + UPGRADE_S
     while True:
         task = await asyncio.to_thread(shown, home, task_id)
@@ -88,7 +88,7 @@ async def ended(home: Path, server: Server, task_id: str) -> dict[str, Any]:
 
 
 def refused(home: Path, *words: str) -> str:
-    """Run a command that a rule must refuse, and return its standard output."""
+    """Run a command, assert that a rule blocks it, and return its stdout."""
     with tempfile.TemporaryDirectory() as folder:
         output, errors = Path(folder) / "output", Path(folder) / "errors"
         assert Shardlift(home, *words, output=output, errors=errors).wait(UPGRADE_S) == 3, errors.read_text()
@@ -96,9 +96,9 @@ def refused(home: Path, *words: str) -> str:
 
 
 async def nothing_left(rack: Rack, hosts: Sequence[str] = HOSTS, *, recovered: bool = False) -> None:
-    """Wait until Shardlift has removed all its files from the hosts. It does so after the end of a task.
+    """Wait until Shardlift has removed all its files from the hosts, which happens after a task ends.
 
-    `recovered`: the configuration files that a revert, rejection or rollback has set aside may remain.
+    `recovered`: allow the configuration files that a revert, rejection or rollback has set aside.
     """
     script = f"({_LEFT}) | sed '\\,^{REPLACED},d'" if recovered else _LEFT
     async with asyncio.timeout(_TIDY_S):
@@ -108,7 +108,7 @@ async def nothing_left(rack: Rack, hosts: Sequence[str] = HOSTS, *, recovered: b
 
 
 def add_plugin(books: Books, plugin: str) -> None:
-    """Install a plugin that the packages lack on all hosts."""
+    """Install an extra plugin on all hosts."""
     plugins, folder = books.rack.home / "share/plugins", f"/usr/share/{books.engine}/plugins"
     with tempfile.TemporaryDirectory() as temporary:
         shutil.unpack_archive(plugins / f"{plugin}-{books.version}.0.zip", Path(temporary) / plugin)
@@ -118,7 +118,7 @@ def add_plugin(books: Books, plugin: str) -> None:
 
 
 def renew(books: Books, host: str) -> None:
-    """Give the host an empty disk, with a certificate for a node that will come."""
+    """Boot the host with a fresh disk, and install a certificate for its future node."""
     rack = books.rack
     rack.renew(host)
     rack.boot(host)
@@ -128,20 +128,20 @@ def renew(books: Books, host: str) -> None:
 
 
 def use_rpm(books: Books) -> None:
-    """Install the first node anew, from an rpm package."""
+    """Reinstall the first node from an rpm package."""
     rpms()
     books.rack.run(HOSTS[0], _AS_RPM)
     books.wait()
 
 
 def add_java_option(books: Books) -> None:
-    """Write a line of an operator into the file that the package has brought and edited. It counts from now on."""
+    """Append a custom option to the jvm.options file that the package installed and edited."""
     for name in books.hosts:
         books.rack.run(name, f"echo {_OWN_OPTION} | sudo tee -a /etc/{books.engine}/jvm.options")
 
 
 def keep_java_option(books: Books) -> bool:
-    """Return whether each node runs with the operator's line."""
+    """Return whether every node is running with the custom JVM option."""
     nodes = books.call("GET", "/_nodes/jvm").raise_for_status().json()["nodes"].values()
     return all(_OWN_OPTION in node["jvm"]["input_arguments"] for node in nodes)
 
@@ -153,7 +153,7 @@ def plugins_of(books: Books, plugin: str) -> list[str]:
 
 
 def logs(books: Books) -> str:
-    """Return how each host sees its engine, for a failure that nobody can repeat at once."""
+    """Return the recent systemd journal of the engine on each host, to diagnose failures that are hard to reproduce."""
     show = f"sudo journalctl --no-pager --lines 300 --unit {books.engine} | grep -v WARNING | tail -n 80"
     return "\n".join(f"---- {name} ----\n{books.rack.run(name, f'({show}) 2>&1 || true')}" for name in books.hosts)
 
@@ -168,13 +168,13 @@ def node_ids(books: Books) -> dict[str, str]:
 
 
 def start_times(books: Books) -> dict[str, int]:
-    """Return when each running node started. Equal results prove that no node was stopped in between."""
+    """Return the start time of each running node. Equal results prove that no node was restarted in between."""
     nodes = books.call("GET", "/_nodes/jvm").raise_for_status().json()["nodes"]
     return {node["name"]: node["jvm"]["start_time_in_millis"] for node in nodes.values()}
 
 
 def log_in(books: Books, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Give the login of the cluster and its hosts to all servers and commands from now on."""
+    """Set the cluster password and SSH configuration in the environment of later servers and commands."""
     monkeypatch.setenv("SHARDLIFT_CLUSTER_PASSWORD", LOGIN[1])
     monkeypatch.setenv("SHARDLIFT_SSH_CONFIG", str(books.rack.home / "ssh_config"))
 
@@ -187,11 +187,13 @@ def adopt(books: Books, home: Path) -> None:
 async def upgraded(
     books: Books, target: str, home: Path, monkeypatch: pytest.MonkeyPatch, *options: str, files: Sequence[str] = ()
 ) -> dict[str, Any]:
-    """Adopt and upgrade the cluster, and require that nothing is lost or left. Return the hosts as they were.
+    """Adopt and upgrade the cluster, and assert that no data is lost and no files are left behind.
 
-    A client writes and searches meanwhile. `kill -9` ends the server after the effect of each of the 13 sub-steps,
-    before it could record it. `options`: of `shardlift upgrade`. `files`: what Shardlift gets from people, as the hosts
-    see it below /srv/share.
+    Return the hosts' inspection results from before the upgrade. A client writes and searches throughout. The server is
+    killed with `kill -9` after each of the 13 sub-steps has taken effect, but before its result is recorded.
+
+    `options`: extra arguments for `shardlift upgrade`.
+    `files`: files to add with `image add`, relative to /srv/share on the hosts.
     """
     rack, own = books.rack, _OWN.format(books.engine)
     add_java_option(books)
@@ -201,7 +203,7 @@ async def upgraded(
     points = home / "crashes.json"
     points.write_text(json.dumps([["acted", books.hosts[step % len(books.hosts)], step] for step in SubStep]))
     log_in(books, monkeypatch)
-    monkeypatch.setenv("SHARDLIFT_CLUSTER_LEASE_S", "60")  # a busy machine stops processes for seconds
+    monkeypatch.setenv("SHARDLIFT_CLUSTER_LEASE_S", "60")  # processes can stall for seconds on a busy machine
     server = RevivingServer(home, points)
     try:
         server.start()

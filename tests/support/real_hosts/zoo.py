@@ -1,4 +1,4 @@
-"""Indices of many unusual kinds, as clusters collect them over the years."""
+"""Indices with unusual mappings and settings, such as long-lived clusters accumulate."""
 
 from __future__ import annotations
 
@@ -17,7 +17,11 @@ _DOCUMENTS = 60
 
 @dataclass(frozen=True)
 class Kind:
-    """`document` and `header` take a number. `then`: requests to the index once it has its documents."""
+    """The definition of a test index.
+
+    `document` and `header` build a document and its bulk action metadata from a sequence number. `then` lists the
+    requests to send after indexing.
+    """
 
     fields: dict[str, Any]
     document: Callable[[int], dict[str, Any]]
@@ -98,7 +102,10 @@ STREAM = ".ds-events-000001"
 
 
 def fill(books: Books) -> None:
-    """Create all KINDS, and on OpenSearch a data stream. The tests' Elasticsearch has no module for those."""
+    """Create all indices in `KINDS`, plus a data stream on OpenSearch.
+
+    The Elasticsearch test archives lack the data streams module.
+    """
     for name, kind in KINDS.items():
         path = quote(name, safe="")
         settings, mappings = {"number_of_replicas": 0, **kind.settings}, {"properties": kind.fields, **kind.mappings}

@@ -1,1 +1,1 @@
-"""Carries out what Shardlift prints as a remedy."""
+"""Helpers that execute and verify the remedies that Shardlift prints."""

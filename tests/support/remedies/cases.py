@@ -1,4 +1,4 @@
-"""States of a real cluster, each with the finding about it, and the trouble that its remedy must avert."""
+"""Remedy test cases: a cluster state, the finding that it causes, and the failure that the remedy must prevent."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.support.remedies.reading import Ask
 
 OPENSEARCH, ELASTICSEARCH = "opensearch", "elasticsearch"
 DOCUMENTS = 3
-THIRD = "test-3"  # alone in its rack, and on Elasticsearch in the warm tier
+THIRD = "test-3"  # the only node in its rack and, on Elasticsearch, in the warm tier
 
 _DRAIN, _IN_PLACE = (Intent(TaskKind.UPGRADING, one) for one in (Strategy.DRAIN, Strategy.IN_PLACE))
 _MOVE = Intent(TaskKind.AZ_MIGRATION, Strategy.DRAIN, chosen=frozenset({THIRD}), to_zones={THIRD: "a"})
@@ -26,11 +26,15 @@ UNKNOWN_TO_INDICES = "index.store.hybrid.mmap.extensions"
 
 @dataclass(frozen=True)
 class Case:
-    """The requests `cause` lead to a finding of `rule` that has these `words`. Each of its ways out is tried.
+    """A cluster state that triggers a finding. Each alternative in the finding's remedy is tested.
 
-    `source`: the function that makes its requests. `trouble` must happen before, and not afterwards; None if the only
-    request deletes what has the trouble. `engine`: None for both. `asked`: `check`, `far` for a check with a target
-    that opens none of the indices, or `rebuild` for the plan to rebuild them.
+    `cause`: the requests that make `rule` report a finding that contains `words`.
+    `source`: the function that builds the remedy's requests.
+    `trouble`: a failure that must occur before the remedy and not after it. None if the remedy's only request deletes
+    the affected object.
+    `engine`: the engine to test, or None for both.
+    `asked`: `check` for a normal check, `far` for a check whose target version cannot open any of the indices, or
+    `rebuild` for the plan to rebuild them.
     """
 
     source: str

@@ -1,21 +1,25 @@
-"""Each function that prints a request that changes a cluster, or a command of another program, and what tries it.
+"""A registry of the functions that print remedies, and of the tests that execute them.
 
-The number says how many it prints, so that whoever adds one comes here. `unit/planning/test_remedy_ledger.py` compares
-this list with the source.
+It covers requests that modify a cluster and commands of other programs. Each entry counts how many of them the function
+prints, so adding one requires an update here. `unit/planning/test_remedy_ledger.py` compares this list with the source.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 
-# What the engines' archives for tests have no module for.
+# Endpoints whose modules are missing from the engines' test archives.
 IN_X_PACK_6 = ("/_ml", "/_xpack")  # the vendor's distribution of Elasticsearch 6.8 serves these
 NOT_IN_THE_ARCHIVES = ("/_ssl", "/_migration", "/_nodes/shutdown", "/_plugins", *IN_X_PACK_6)
 
 
 @dataclass(frozen=True)
 class Tried:
-    """`test`: file and function; empty for the cases of `cases.py` that name the source. `but`: what it leaves out."""
+    """A registry entry for remedies that a test executes.
+
+    `test`: the test's file and function, or empty if a case in `cases.py` names this source.
+    `but`: what the test does not cover.
+    """
 
     count: int
     test: str = ""
@@ -46,7 +50,7 @@ _ILM = f"{_RESTORES}test_ilm_is_suspended_only_where_it_would_delete"
 _EXISTING = "long/engines/test_existing_problems.py::"
 
 LEDGER: dict[str, Tried | Untried] = {
-    # Requests of rules
+    # Requests printed by rules
     "availability.not_leaving": Untried(1, _MODULE.format("x-pack-shutdown")),
     "availability.only_copies": Tried(2),
     "availability.writes_go_on": Tried(1),
@@ -89,7 +93,7 @@ LEDGER: dict[str, Tried | Untried] = {
     "system_indices.rebuild_by_engine": Untried(4, _MODULE.format("x-pack-migrate, and securityadmin.sh")),
     "zones._awareness_finding": Tried(2, f"{_CASES}test_awareness_can_be_turned_on_and_off_after_a_move"),
     "zones.zone_ceiling": Tried(1),
-    # Requests of rebuilds, tasks and the runbook
+    # Requests printed by rebuilds, tasks and the runbook
     "clusters.role": Tried(
         4, "long/engines/test_roles.py::test_the_printed_requests_make_a_user_that_may_read_but_not_write"
     ),
@@ -116,7 +120,7 @@ LEDGER: dict[str, Tried | Untried] = {
     "runbook._with_archived_removed": Tried(1, _ARCHIVED),
     "runbook._with_downtime": Tried(3, _DOWNTIME),
     "undo_log.__init__": Tried(1, _ARCHIVED),
-    # Requests of restores
+    # Requests printed by snapshot restores
     "aliases.as_request": Tried(
         1, f"{_RESTORES}test_without_the_new_role_a_restore_succeeds_and_reports_what_it_skipped"
     ),

@@ -1,4 +1,4 @@
-"""Reads a remedy as an operator does: its ways out, and the requests of each."""
+"""A parser that splits a remedy into its alternatives and extracts the requests of each."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _OR = re.compile(r"[,;] or\b")
 
 @dataclass
 class Way:
-    """One way out: its words, and its requests in their order."""
+    """One alternative in a remedy: its text and its requests, in order."""
 
     text: str = ""
     requests: list[Ask] = field(default_factory=list)
@@ -44,5 +44,5 @@ def ways(remedy: str) -> list[Way]:
 
 
 def commands(text: str) -> list[str]:
-    """Return the commands for a shell, which stand between backticks."""
+    """Return the shell commands in the text, which are enclosed in backticks."""
     return re.findall(r"`([^`]+)`", text)

@@ -1,4 +1,4 @@
-"""Finds the requests and commands that the source prints, by the function that makes them."""
+"""A scanner that finds the requests and commands that the source code prints, grouped by function."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ import trials
 
 ROOT = Path(shardlift.__file__).parent
 _TRIALS = Path(trials.__file__).parent
-# They only pretend, describe our own API, or name in an error the request that has failed.
+# These modules are simulations, describe Shardlift's own API, or only quote a failed request in an error message.
 _NO_REMEDIES = (
     "simulator/",
     "emulator/",
@@ -32,14 +32,17 @@ _MAKERS = frozenset(
 _CHANGE = re.compile(r"\b(?:PUT|POST|DELETE) (?:/?_|\0|\{\})")
 _QUESTION = re.compile(r"\bGET /?(_[\w.,*/?=&:-]*[\w*])(?=$|[\s;,)])")
 _PROGRAMS = "sh|sudo|systemctl|sysctl|chmod|chown|mount|ssh-keygen|apt-get|dnf|curl|openssl|securityadmin.sh|kill|rm"
-# In the host agent. `systemctl status` only shows.
+# Commands that the host agent suggests. `systemctl status` is read-only.
 _AGENT = re.compile(r"\brun:? (?:systemctl (?!status)|apt-get |dnf |rpm |chmod |chown |rm )")
 _SHELL = re.compile(rf"`(?:{_PROGRAMS}) ")
 
 
 @dataclass(frozen=True)
 class Text:
-    """A text of the source, with NUL for each value that is put into it. `owner`: module and function."""
+    """A string literal from the source code, with NUL in place of each interpolated value.
+
+    `owner`: the module and function that contain it.
+    """
 
     owner: str
     text: str
@@ -85,7 +88,7 @@ def _printed() -> Iterator[Text]:
 
 
 def changes() -> dict[str, int]:
-    """Return how many requests that change a cluster, and commands of other programs, each function prints."""
+    """Return the number of modifying requests and external commands that each function prints."""
     counts: dict[str, int] = {}
     for one in _printed():
         if count := len(_CHANGE.findall(one.text)) + len(_SHELL.findall(one.text)):
@@ -97,12 +100,12 @@ def changes() -> dict[str, int]:
 
 
 def fixed_questions() -> list[str]:
-    """Return the paths of the printed GET requests that have no value of the cluster."""
+    """Return the paths of the printed GET requests that contain no cluster-specific values."""
     return sorted({f"/{path}" for one in _printed() for path in _QUESTION.findall(one.text)})
 
 
 def own_commands() -> Iterator[Text]:
-    """Yield each command of Shardlift itself that any text names, without the word `shardlift`."""
+    """Yield each Shardlift command that the source code mentions, without the leading `shardlift`."""
     for _, one in texts():
         for words in re.findall(r"`(?:sudo )?shardlift ([^`]+)`|^shardlift ([a-z].*\{\}.*)$", one.text):
             yield Text(one.owner, "".join(words).replace("{}", "\0"))

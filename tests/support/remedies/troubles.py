@@ -1,4 +1,4 @@
-"""What the rules guard against. Each function provokes it on a real cluster, and says whether it has happened."""
+"""Probes for the failures that rules prevent. Each provokes one on a real cluster and returns whether it occurred."""
 
 from __future__ import annotations
 
@@ -17,18 +17,18 @@ _RACKS = f"{ALLOCATION}.awareness.force.rack.values"
 
 
 async def started(managed: ManagedCluster) -> Counter[tuple[str, int]]:
-    """Return how many copies each shard has started. The routing table answers whatever blocks an index has."""
+    """Return the number of started copies of each shard. Uses the routing table, which index blocks do not affect."""
     table = (await managed.rest("GET", "/_cluster/state/routing_table"))["routing_table"]["indices"]
     copies = (copy for index in table.values() for shard in index["shards"].values() for copy in shard)
     return Counter((copy["index"], copy["shard"]) for copy in copies if copy["state"] in {"STARTED", "RELOCATING"})
 
 
 async def settled(managed: ManagedCluster) -> str:
-    """Let the engine place all that it can, and return its colour."""
+    """Wait until the engine has allocated every shard that it can, and return the cluster health status."""
 
     async def quiet() -> str:
         before = await started(managed)
-        await managed.client.call(Call("POST", "/_cluster/reroute?metric=none"))  # a read-only cluster refuses
+        await managed.client.call(Call("POST", "/_cluster/reroute?metric=none"))  # fails on a read-only cluster
         await managed.stable()
         health = await managed.rest("GET", "/_cluster/health")
         busy = ("number_of_in_flight_fetch", "initializing_shards", "relocating_shards", "number_of_pending_tasks")
@@ -65,7 +65,7 @@ async def _holder(managed: ManagedCluster, kind: str = "p") -> dict[str, str]:
 
 
 async def copies_stay(managed: ManagedCluster) -> bool:
-    """An evacuation does not end, or it puts copies on a node that another operation has excluded."""
+    """Return whether an evacuation leaves copies on the node, or on a node that another operation has excluded."""
     foreign = (await managed.real.engine.settings()).effective(f"{ALLOCATION}.exclude._name") or ""
     name = (await _holder(managed))["node"]
     member = next(one for one in await managed.real.engine.nodes() if one.name == name)
@@ -75,7 +75,7 @@ async def copies_stay(managed: ManagedCluster) -> bool:
 
 
 async def replica_stays_away(managed: ManagedCluster) -> bool:
-    """A replica that has lost its place, as at a restart, gets none again."""
+    """Return whether a replica stays unassigned after it loses its allocation, as it would in a restart."""
     if await settled(managed) == "green":
         copy = await _holder(managed, "r")
         cancel = {"cancel": {"index": "bad", "shard": int(copy["shard"]), "node": copy["node"]}}
@@ -117,10 +117,13 @@ async def no_new_index_in_two_zones(managed: ManagedCluster) -> bool:
 
 
 async def replica_stays_away_after_the_move(managed: ManagedCluster) -> bool:
-    """The racks of the nodes are like their zones after the move: two nodes in one, and one in another."""
+    """Return whether a replica would stay unassigned after the zone migration.
+
+    The nodes' racks simulate their zones after the move: two nodes in one, and the third in another.
+    """
     async with meanwhile(managed, {f"{ALLOCATION}.awareness.attributes": "rack", _RACKS: "r1,r2,r9"}):
         await managed.rest("POST", "/bad/_close")
-        await managed.rest("POST", "/bad/_open")  # so the engine places each copy anew
+        await managed.rest("POST", "/bad/_open")  # makes the engine reallocate every copy
         return await not_green(managed)
 
 
@@ -135,14 +138,14 @@ async def a_vote_is_missing(managed: ManagedCluster) -> bool:
 
 
 async def index_unreadable(managed: ManagedCluster) -> bool:
-    """A rebuild could not read the documents, or not block the writes."""
+    """Return whether a rebuild would be unable to read the documents or to set a write block."""
     if await refuses(managed, "GET", "/bad/_search") or await refuses(managed, "GET", "/bad/_mapping"):
         return True
     return await refuses(managed, "PUT", "/bad/_settings", {"index.blocks.write": None})
 
 
 def still_listed(path: str, word: str) -> Trouble:
-    """The engine still has what the target would refuse."""
+    """Return a probe that checks whether a response still contains a value that the target version would reject."""
 
     async def listed(managed: ManagedCluster) -> bool:
         return word in json.dumps(await managed.rest("GET", path))

@@ -21,7 +21,7 @@ HOOK = TrafficHook(HookKind.HAPROXY, socket="/run/haproxy.sock", backends=("node
 
 
 async def until_it_waits(lab: Lab, task: Task) -> Task:
-    """Let the canary wait, and end the process that drives the task."""
+    """Run the task until its canary is waiting for approval, and then stop the runner."""
     async with lab.driven():
         task = await lab.until_blocked(task, "approval")
     await lab.service.leases.reap("test:")
@@ -34,7 +34,7 @@ async def waiting(lab: Lab, strategy: Strategy = Strategy.IN_PLACE) -> Task:
 
 
 async def assert_taken_back(lab: Lab, upgrade: Task, old: Image = OLD) -> Task:
-    """Assert all that must be true after a rejection, whatever crashed on the way. Return the rejection."""
+    """Assert the postconditions of a canary rejection, regardless of crashes, and return the rejection task."""
     rejection, ended = await lab.assert_success(upgrade.rejection_id), await lab.task(upgrade)
     assert (rejection.kind, rejection.total) == (TaskKind.REJECTING, upgrade.total[:1])
     assert (ended.status, ended.rejected, ended.completed) == (TaskStatus.FAILED, True, ())

@@ -15,7 +15,7 @@ BY_HAND = Policy(by_hand=True)
 
 
 class Person:
-    """Does on the hosts what a task asks for."""
+    """A simulated operator who performs the host steps that a task requests."""
 
     def __init__(self, lab: Lab) -> None:
         self.lab = lab
@@ -37,7 +37,7 @@ class Person:
         await self.start(name)
 
     async def work(self, task: Task, nodes: int = 4) -> None:
-        """Do everything that the task asks for, until it ends or has upgraded so many nodes."""
+        """Perform each manual step that the task requests, until it ends or has upgraded the given number of nodes."""
         begun_s = self.lab.clock.elapsed_s()
         while (now := await self.lab.task(task)).status is TaskStatus.RUNNING and len(now.completed) < nodes:
             if now.waits is not None and now.waits.kind is WaitKind.HOST and now.waits.evidence["todo"]:

@@ -9,7 +9,7 @@ from tests.support.clusters.worlds import OLD, Lab
 
 
 async def assert_moved(lab: Lab, task: Task, persistent: Mapping[str, str] | None = None) -> Task:
-    """Assert that the task succeeded, and that the database knows where the nodes are now."""
+    """Assert that the task succeeded and that the database records the nodes' new zones."""
     done = await lab.assert_success(task.id, persistent)
     lab.assert_no_work_twice()
     after = await lab.service.cluster(lab.cluster.id)
