@@ -1,1 +1,1 @@
-"""Everything that a person or a program can request of Shardlift."""
+"""The service layer, which handles all requests from operators and API clients."""

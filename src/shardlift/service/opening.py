@@ -1,4 +1,4 @@
-"""Opening the service on a home."""
+"""Service startup and shutdown for a state directory."""
 
 from __future__ import annotations
 
@@ -24,16 +24,16 @@ from shardlift.system.clock import Clock, SystemClock
 async def open_service(
     settings: Settings, *, backend: Backend, clock: Clock | None = None, role: str = "cli", alone: bool = False
 ) -> AsyncIterator[Service]:
-    """Open the service on the home of these settings, and make the home if it is missing.
+    """Open the service on the configured state directory, creating the directory if necessary.
 
-    Raises UsageError when the home cannot be used, or has lost its database.
+    Raises UsageError if the directory is unusable or has lost its database.
 
-    `role` begins the name under which leases are held: `serve` for the one server of a home. `alone`: the home lies in
-    memory, and no other process uses it.
+    `role`: the prefix of the lease owner's name. The state directory's single server uses `serve`.
+    `alone`: the state directory is in memory, and no other process uses it.
     """
     home = settings.home
     await asyncio.to_thread(prepare_home, home)
-    # In this order: what another process makes meanwhile comes after its database.
+    # Look for these files before checking the database, because a concurrent process creates the database first.
     had_start, had_project = traces(home, of_project=False), traces(home, of_project=True)
     if had_start and not settings.database_url and is_empty(settings.database_path):
         raise lost_database(settings.database_path, had_start)
@@ -58,9 +58,9 @@ def _database(settings: Settings, *, served: bool, alone: bool) -> AbstractAsync
 
 
 def import_postgresql() -> Any:
-    """Return `store.postgresql`. Raises UsageError if its driver is missing."""
+    """Import and return `store.postgresql`. Raises UsageError if the PostgreSQL driver is not installed."""
     try:
-        from shardlift.store import postgresql  # noqa: PLC0415 - an extra, which most homes do not need
+        from shardlift.store import postgresql  # noqa: PLC0415 - optional dependency that is rarely needed
     except ImportError as error:
         raise UsageError(
             f"SHARDLIFT_DATABASE_URL is set, but the PostgreSQL driver is missing: {error}",

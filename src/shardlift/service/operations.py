@@ -1,7 +1,7 @@
-"""Long work that goes on after its request was answered: new clusters, deletions, downloads.
+"""Background operations that outlive their request: cluster creation, cluster deletion and downloads.
 
-Operations live in the memory of the process that runs them. If that process ends, they end with it: they undo or leave
-what the next request for the same thing continues. Clients follow a job that rebuilds or compares as an operation, too.
+Operations exist only in the memory of their process. When it exits, they either undo their work or leave it for a
+repeated request to resume. Reindex and comparison jobs are also presented to clients as operations.
 """
 
 from __future__ import annotations
@@ -31,14 +31,14 @@ from shardlift.system.clock import Clock
 
 _RUNNING_MAX = 20
 _KEPT_MAX = 200
-_UNDONE_S = 150.0  # a job waits two minutes for a silent cluster
+_UNDONE_S = 150.0  # A job waits up to two minutes for an unreachable cluster.
 _ACTIONS = {JobKind.REINDEX: "cluster.reindex", JobKind.COMPARE: "cluster.compare"}
 
 _log = structlog.get_logger(__name__)
 
 
 class OperationStatus(StrEnum):
-    """How far an operation is."""
+    """The status of a background operation."""
 
     RUNNING = "RUNNING"
     SUCCESS = "SUCCESS"
@@ -47,11 +47,14 @@ class OperationStatus(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Operation:
-    """What a client learns about the work. `subject` names its cluster or image, `stage` says what happens now.
+    """The client-visible state of a background operation.
 
-    `done_bytes` and `total_bytes` are those of a download, None without one or if the size is unknown. `done_documents`
-    and `total_documents` are those of the index that is being copied, and the queries those of a comparison.
-    `cluster_id` is that of a new cluster, once it is complete.
+    `subject`: the name of the cluster or image.
+    `stage`: a description of the current activity.
+    `done_bytes`, `total_bytes`: download progress, or None if there is no download or its size is unknown.
+    `done_documents`, `total_documents`: progress of the index that is being copied.
+    `done_queries`, `total_queries`: progress of a comparison.
+    `cluster_id`: the ID of the new cluster, once it has been created.
     """
 
     id: str
@@ -73,7 +76,7 @@ class Operation:
 
 @dataclass(slots=True)
 class Progress:
-    """What the work reports. Its threads may call this too."""
+    """The progress reporter of a running operation. Worker threads can also call it."""
 
     operation: Operation
     ended: asyncio.Event = field(default_factory=asyncio.Event)
@@ -82,36 +85,39 @@ class Progress:
     task: asyncio.Task[None] | None = None
 
     def stage(self, text: str) -> None:
-        """Say what happens from now on."""
+        """Set the description of the current stage, and reset the byte and document counters."""
         self.operation = replace(
             self.operation, stage=text, done_bytes=None, total_bytes=None, done_documents=None, total_documents=None
         )
 
     def downloaded(self, done: int, total: int) -> None:
-        """Count the bytes of a download. Raises ShardliftError, which ends the download, if the process is to end."""
+        """Record download progress in bytes.
+
+        Raises ShardliftError to cancel the download if the operation was stopped.
+        """
         if self.stopped:
             raise ShardliftError("the server stopped during the download", remedy="repeat the request")
         self.operation = replace(self.operation, done_bytes=done, total_bytes=total or None)
 
     def created(self, cluster_id: str) -> None:
-        """Name the new cluster."""
+        """Record the ID of the newly created cluster."""
         self.operation = replace(self.operation, cluster_id=cluster_id)
 
 
 def operation_of(job: Job, subject: str) -> Operation:
-    """Return a job that rebuilds or compares as clients see it. An aborted one has failed."""
+    """Convert a reindex or comparison job to an operation. An aborted job is reported as failed."""
     progress: Mapping[str, Any] = job.progress
     running = Operation(job.id, _ACTIONS[job.kind], subject, job.created_at, **progress)
     if job.status is JobStatus.SUCCESS:
         return replace(running, status=OperationStatus.SUCCESS, ended_at=job.ended_at)
-    if job.status is JobStatus.RUNNING and (job.error is None or job.comparison):  # its sandbox must go first
+    if job.status is JobStatus.RUNNING and (job.error is None or job.comparison):  # Wait for sandbox cleanup.
         return running
     error = _aborted() if job.error is None else error_of(job.error)
     return replace(running, status=OperationStatus.FAILED, ended_at=job.ended_at, error=error)
 
 
 def build_job(cluster: Cluster, kind: JobKind, image_id: str, now: datetime) -> Job:
-    """Return a new job of the current request that clients follow as an operation."""
+    """Build a job for the current request, which clients can track as an operation."""
     act = current_act()
     return Job(
         id=str(uuid.uuid4()),
@@ -134,9 +140,9 @@ Work = Callable[[Progress], Awaitable[None]]
 
 @guarded
 class Operations:
-    """The operations of this process: those that run, and the newest that have ended.
+    """The running and most recently finished operations of this process.
 
-    `show_own` and `abort_own` are for the page, which remembers which operations the caller may see.
+    `show_own` and `abort_own` are for the web UI, which tracks the operations that each caller may see.
     """
 
     def __init__(self, audit: Audit, clock: Clock, store: Store) -> None:
@@ -148,7 +154,7 @@ class Operations:
 
     @needs(Right.RUN_TASKS)
     def begin(self, action: str, subject: str, work: Work) -> Operation:
-        """Start the work. Raises BusyError while too many operations run."""
+        """Start an operation in the background. Raises BusyError if too many are already running."""
         running = sum(not one.ended.is_set() for one in self._known.values())
         if running >= _RUNNING_MAX:
             raise BusyError(f"{running} operations are already running on this server", remedy="wait for one to finish")
@@ -163,17 +169,17 @@ class Operations:
 
     @needs(Right.FOLLOW_OPERATIONS)
     async def show(self, operation_id: str, wait_s: float = 0) -> Operation:
-        """Return any operation, as `show_own` does."""
+        """Return an operation regardless of who started it. See `show_own`."""
         return await self.show_own(spelled(operation_id), wait_s)
 
     @needs(Right.FOLLOW_OPERATIONS)
     async def abort(self, operation_id: str) -> Operation:
-        """End any operation, as `abort_own` does."""
+        """Abort an operation regardless of who started it. See `abort_own`."""
         return await self.abort_own(spelled(operation_id))
 
     @needs(Right.OPEN_PAGE)
     async def show_own(self, operation_id: str, wait_s: float = 0) -> Operation:
-        """Return the operation once it has ended, or as it is after `wait_s`. Raises NotFoundError."""
+        """Wait up to `wait_s` seconds for an operation to finish, then return its state. Raises NotFoundError."""
         progress = self._known.get(operation_id)
         if progress is None:
             return await self._of_job(operation_id, wait_s)
@@ -198,7 +204,7 @@ class Operations:
 
     @needs(Right.RUN_TASKS)
     async def abort_own(self, operation_id: str) -> Operation:
-        """End the operation, and return it once it has undone what it must. Raises NotFoundError."""
+        """Abort an operation, wait for its cleanup, and return its state. Raises NotFoundError."""
         progress = self._known.get(operation_id)
         if progress is None:
             await self._of_job(operation_id, 0)
@@ -212,7 +218,7 @@ class Operations:
 
     @needs(Right.INTERNAL)
     async def close(self) -> None:
-        """Cancel what runs, and wait until it has undone what it must."""
+        """Cancel all running operations and wait for their cleanup."""
         tasks = [one.task for one in self._known.values() if one.task is not None and not one.ended.is_set()]
         for progress in self._known.values():
             progress.stopped = True
@@ -221,7 +227,10 @@ class Operations:
         await asyncio.gather(*tasks, return_exceptions=True)
 
     async def _run(self, progress: Progress, work: Work, act: Act | None) -> None:
-        """Do the work, and keep its end. The audit log has the request already, so only a failure is added."""
+        """Run an operation and record its result.
+
+        The request is already audited, so only a failure is added to the log.
+        """
         error: ShardliftError | None = ShardliftError(
             "the server stopped before the operation finished", remedy="repeat the request"
         )
@@ -229,13 +238,13 @@ class Operations:
             with nullcontext() if act is None else acting(act):
                 await work(progress)
             error = None
-        except asyncio.CancelledError:  # by `abort` or `close`, which wait for the record below
+        except asyncio.CancelledError:  # Canceled by `abort` or `close`, which wait for the result below.
             if progress.aborted:
                 error = _aborted()
             _log.warning("operation_stopped", action=progress.operation.action, subject=progress.operation.subject)
         except ShardliftError as failure:
             error = failure
-        except Exception as failure:  # noqa: BLE001  (the client learns of it, and the log has the traceback)
+        except Exception as failure:  # noqa: BLE001  (reported to the client, and logged with its traceback)
             _log.exception("operation_failed", action=progress.operation.action, subject=progress.operation.subject)
             error = ShardliftError(f"unexpected {type(failure).__name__}", remedy="check the server log")
         finally:

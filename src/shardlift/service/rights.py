@@ -1,4 +1,4 @@
-"""Rights that depend on the cluster, or on the values of a request."""
+"""Permission checks that depend on the cluster or on request values."""
 
 from __future__ import annotations
 
@@ -16,24 +16,27 @@ if TYPE_CHECKING:
 
 
 def permit_check(backend: Backend, cluster: Cluster) -> None:
-    """Raise NotPermittedError if the caller may only look, and a check of this cluster would log in on its hosts."""
+    """Raise NotPermittedError if the caller is read-only and checking this cluster requires host access."""
     if not may(Right.RUN_TASKS) and backend.hosts(cluster).inspects:
         require(Right.RUN_TASKS, f"check {cluster.name}, because the check accesses its hosts")
 
 
 def permit_policy(policy: Policy) -> None:
-    """Raise NotPermittedError if the policy names a program or a file of the server, unless the owner asks."""
+    """Raise NotPermittedError if anyone but the owner specifies a program or file on the server."""
     if policy.host_command or policy.script:
         require(Right.NAME_PROGRAMS)
 
 
 def permit_values(spare_hosts: SpareHosts, cluster: Cluster, request: UpgradeRequest | Move) -> None:
-    """Raise as `permit_policy` does, and also for a host that the owner has not registered: Shardlift logs in there."""
+    """Raise NotPermittedError if the request contains values that only the owner may specify.
+
+    In addition to `permit_policy`, this covers unregistered hosts, because Shardlift would log in to them.
+    """
     permit_policy(request.policy)
     if isinstance(request, ReplaceRequest) and request.host and request.host not in spare_hosts.of(cluster):
         require(Right.NAME_PROGRAMS)
 
 
 def right_to_remove(cluster: Cluster) -> Right:
-    """Return the right to delete a cluster that Shardlift has created, or to forget an adopted one."""
+    """Return the permission required to delete a created cluster or to unregister an adopted one."""
     return Right.CREATE_CLUSTERS if kind_of(cluster.driver).created else Right.ADOPT

@@ -1,4 +1,4 @@
-"""Everything that a person or a program can request from Shardlift."""
+"""The service facade, which is the entry point for all requests."""
 
 from __future__ import annotations
 
@@ -95,7 +95,10 @@ _WAIT_MAX_S = 60.0
 
 @guarded
 class Service:
-    """Accepts and answers all requests. Tasks and jobs run in the runner; clusters are created and deleted here."""
+    """The entry point for all requests.
+
+    It creates and deletes clusters itself, and leaves tasks and jobs to the runner.
+    """
 
     def __init__(self, database: Database, backend: Backend, settings: Settings, clock: Clock, owner: str) -> None:
         self.settings = settings
@@ -111,7 +114,7 @@ class Service:
         self.operations = Operations(self.audit, clock, self.store)
         self.activities = Activities()
         self.image_files = ImageFiles(settings)
-        # With a database of its own, this home has all clusters.
+        # If the database is not shared, all clusters belong to this state directory.
         self.sites = (settings.site, home_id(settings.home)) if database.shared else None
         self.leases = Leases(
             database,
@@ -153,20 +156,20 @@ class Service:
 
     @needs(Right.INTERNAL)
     def runner(self, kinds: Iterable[JobKind] = JobKind, **more: Any) -> Runner:
-        """Return what runs the tasks of this service, and its jobs of these kinds. `more`: options of `Runner`."""
+        """Create a runner for tasks and for jobs of the given kinds. Keyword arguments are passed to `Runner`."""
         from shardlift.work.jobs import Jobs  # noqa: PLC0415 - slow to import, and most commands run no task
-        from shardlift.work.runner import Runner  # noqa: PLC0415 - the same
+        from shardlift.work.runner import Runner  # noqa: PLC0415 - slow to import
 
         stored, private = JobStore(self.store.database), self.comparisons.private
         jobs = Jobs(frozenset(kinds), stored, self.admission, self.snapshots, self.audit, private)
         parts = {"backend": self.backend, "settings": self.settings, "clock": self.clock, "jobs": jobs, **more}
         return Runner(self.store, self.leases, **parts)
 
-    # projects and keys
+    # Projects and keys
 
     @needs(Right.MANAGE_PROJECTS)
     async def create_project(self, name: str) -> Credentials:
-        """Make a project with one access key. Only this answer has its secrets."""
+        """Create a project with one access key. The key's secrets are returned only this once."""
         if not name or len(name) > 64 or not name.isprintable() or name == "*":  # noqa: PLR2004  (the column's width)
             raise UsageError(
                 "a project name must be 1 to 64 printable characters, and cannot be `*`, which means all projects",
@@ -182,7 +185,7 @@ class Service:
 
     @needs(Right.MANAGE_PROJECTS)
     async def project_id(self, ref: str) -> str:
-        """Return the id of a project, given by id or name. Raises NotFoundError."""
+        """Look up a project by ID or name and return its ID. Raises NotFoundError."""
         projects = await self.projects()
         found = [one for one in projects if ref in {one.id, one.name}]
         if found := found or [one for one in projects if one.id == ref.lower()]:
@@ -190,22 +193,22 @@ class Service:
         remedy = did_you_mean(ref, [one.name for one in projects]) + advise("`shardlift project list` lists them")
         raise NotFoundError(f"project {ref!r} not found", field="project", value=ref, remedy=remedy)
 
-    # images
+    # Images
 
     @needs(Right.PULL_IMAGES)
     def begin_pull(self, ref: str) -> Operation:
-        """Fetch an image in the background. Raises NotFoundError for an unknown one."""
+        """Download an image in the background. Raises NotFoundError if the image is unknown."""
         image = self.backend.image(ref)
         note("image.pull", subject=image.reference)
         return self.operations.begin("image.pull", image.reference, lambda report: self.image_files.pull(image, report))
 
     @needs(Right.SEE)
     async def targets(self, cluster_id: str, upgrade_type: str, project_id: str | None = None) -> tuple[Image, ...]:
-        """Return the images that an upgrade of this type accepts, the most recommended first."""
+        """Return the valid target images for an upgrade type, most recommended first."""
         cluster = await self.adoption.refreshed(await self.cluster(cluster_id, project_id), keep=False)
         return targets(cluster, upgrade_type, self.backend.images())
 
-    # clusters
+    # Clusters
 
     @needs(Right.CREATE_CLUSTERS)
     async def create_cluster(self, request: CreateCluster) -> Cluster:
@@ -216,7 +219,7 @@ class Service:
 
     @needs(Right.CREATE_CLUSTERS)
     def begin_create(self, request: CreateCluster) -> Operation:
-        """Create a cluster in the background. Raises UsageError or NotFoundError if the request itself is wrong."""
+        """Create a cluster in the background. Raises UsageError or NotFoundError if the request is invalid."""
         validate(request)
         image = self.backend.image(request.image)
         note("cluster.create", project_id=request.project_id, subject=request.name)
@@ -246,7 +249,7 @@ class Service:
 
     @needs(Right.ADOPT)
     async def adopt(self, project_id: str, name: str, access: Access, *, replaces: bool = False) -> Adopted:
-        """Take care of a cluster that somebody else has created. The server connects there with this login."""
+        """Register an existing cluster. The server connects to it with the credentials in `access`."""
         note("cluster.adopt", project_id=project_id, subject=name)
         adopted = await self.adoption.adopt(project_id, name, access, replaces=replaces)
         note("cluster.adopt", cluster_id=adopted.cluster.id)
@@ -254,14 +257,14 @@ class Service:
 
     @needs(Right.ADOPT)
     async def inspect(self, cluster: Cluster) -> Mapping[str, HostReport]:
-        """Return what an upgrade would meet on the host of each node. Raises UsageError without access to them."""
+        """Inspect each node's host in preparation for an upgrade. Raises UsageError without host access."""
         hosts = self.backend.hosts(cluster)
         require_host_access(cluster, hosts)
         return await hosts.inspect(cluster.nodes)
 
     @needs(Right.ADOPT)
     async def forget(self, cluster: Cluster, *, force: bool = False) -> None:
-        """Forget an adopted cluster, which goes on as it is. Raises BusyError while a task runs on it."""
+        """Unregister an adopted cluster without modifying it. Raises BusyError while a task is running on it."""
         note("cluster.forget", project_id=cluster.project_id, cluster_id=cluster.id, subject=cluster.name)
         if kind_of(cluster.driver).created:
             raise UsageError(
@@ -297,9 +300,10 @@ class Service:
 
     @needs(Right.NAME_PROGRAMS)
     async def set_hook(self, ref: str, hook: TrafficHook | None, project_id: str | None = None) -> HookSet:
-        """Set the traffic hook of an idle cluster, None for none. HAProxy must know its nodes.
+        """Set the traffic hook of an idle cluster, or remove it if `hook` is None.
 
-        A hook runs programs as the server's user, so only the owner of the home may set one.
+        An HAProxy hook requires the nodes to be configured in HAProxy. Hooks run programs as the server's user, so only
+        the owner of the state directory may set one.
         """
         cluster = await self.cluster(ref, project_id)
         note("cluster.hook", project_id=cluster.project_id, cluster_id=cluster.id, subject=cluster.name)
@@ -307,13 +311,13 @@ class Service:
 
     @needs(Right.READ)
     async def node_states(self, cluster: Cluster, spares: Sequence[Node] = ()) -> dict[str, NodeState]:
-        """Return each node's process and the version that it reports, by node name. `spares` are added."""
+        """Return the process ID and reported version of each node, including `spares`, by node name."""
         try:
             return await self._node_states(cluster, spares)
         except DriverError:
             if cluster.status is ClusterStatus.AVAILABLE:
                 raise
-            # Its creation or deletion was killed half-way, so a part of it may be missing.
+            # Creation or deletion was interrupted, so parts of the cluster may be missing.
             return {node.name: NodeState(None, None, answers=False) for node in (*cluster.nodes, *spares)}
 
     async def _node_states(self, cluster: Cluster, spares: Sequence[Node]) -> dict[str, NodeState]:
@@ -330,11 +334,11 @@ class Service:
 
     @needs(Right.SEE)
     def possible_targets(self, cluster: Cluster) -> tuple[Image, ...]:
-        """Return the images that the cluster can go to in one step."""
+        """Return the images that the cluster can be upgraded to in a single hop."""
         images = self.backend.images()
         return tuple(image for kind in ("same", "cross", "cross-engine") for image in targets(cluster, kind, images))
 
-    # checks and tasks
+    # Checks and tasks
 
     @needs(Right.CHECK)
     async def check(self, request: UpgradeRequest, project_id: str | None = None) -> CheckReport:
@@ -352,14 +356,14 @@ class Service:
 
     @needs(Right.RUN_TASKS)
     async def move(self, request: Move, project_id: str | None = None, *, patience: Patience | None = None) -> Task:
-        """Check a change of zones, a replacement or a restart, then store it as a RUNNING task."""
+        """Check a zone migration, node replacement or restart, then store it as a RUNNING task."""
         cluster = await self.cluster(request.cluster_id, project_id)
         permit_values(self.spare_hosts, cluster, request)
         return await self._node_work.begin(cluster, request, patience)
 
     @needs(Right.RUN_TASKS)
     async def check_move(self, request: Move, project_id: str | None = None) -> CheckReport:
-        """Check what `move` would do. Changes nothing."""
+        """Check a zone migration, node replacement or restart without changing anything."""
         cluster = await self.cluster(request.cluster_id, project_id)
         permit_values(self.spare_hosts, cluster, request)
         require_checkable(cluster)
@@ -375,19 +379,19 @@ class Service:
 
     @needs(Right.SEE)
     async def task(self, task_id: str, project_id: str | None = None) -> Task:
-        """Return the task. Another project's task gets the same NotFoundError, as fast, as a missing one."""
+        """Load a task by ID. Another project's task raises the same NotFoundError as a missing one, just as quickly."""
         return await self._with_turn(await self.store.task(task_id, project_id))
 
     @needs(Right.SEE)
     async def find_task(self, ref: str, project_id: str | None = None, *, unfinished: bool = False) -> Task:
-        """Return the task with this id, or else the one that `references.task_id_of` finds."""
+        """Look up a task by its ID, or by any other reference that `references.task_id_of` accepts."""
         with suppress(NotFoundError):
             return await self.task(ref, project_id)
         return await self.task(await task_id_of(self.store.database, ref, project_id, unfinished=unfinished))
 
     @needs(Right.SEE)
     async def task_ref(self, task: Task, name: str, project_id: str | None) -> str:
-        """Return `name`, that of the task's cluster, if it means this task in that project. Else return its id."""
+        """Return the cluster name if it resolves to this task within the project, and the task ID otherwise."""
         with suppress(NotFoundError, UsageError):
             if not name.startswith("-") and await task_id_of(self.store.database, name, project_id) == task.id:
                 return name
@@ -395,25 +399,25 @@ class Service:
 
     @needs(Right.SEE)
     async def suggest_cluster(self, ref: str, project_id: str | None) -> str:
-        """See `references.suggestion`."""
+        """Return a hint for an unknown cluster name. See `references.suggestion`."""
         return await suggestion(self.store.database, ref, project_id)
 
     @needs(Right.SEE)
     async def newest_tasks(self, cluster_ids: Sequence[str], *, brief: bool = False) -> dict[str, Task]:
-        """See `Store.newest_tasks`. Those that wait for their turn say so."""
+        """Return the latest task of each cluster, with queue positions. See `Store.newest_tasks`."""
         found = await self.store.newest_tasks(cluster_ids, brief=brief)
         return dict(zip(found, await self._control.with_turns(tuple(found.values())), strict=True))
 
     @needs(Right.INTERNAL)
     async def recent_tasks(self, since: datetime) -> tuple[Task, ...]:
-        """Return the tasks that run, or have ended since then. Those that wait for their turn say so."""
+        """Return the tasks that are running or have ended since the given time, with queue positions."""
         return await self._control.with_turns(await self.store.recent_tasks(since))
 
     @needs(Right.READ)
     async def wait_task(self, task_id: str, after_revision: int, timeout_s: float, token: str = "") -> Task:
-        """Return the task once its revision is above `after_revision`, or as it is after `timeout_s` (60 at most).
+        """Wait until the task's revision exceeds `after_revision` or the timeout expires, then return the task.
 
-        Raises SignedOutError once `token` (see `Follower`) does not count any more.
+        `timeout_s` is capped at 60 seconds. Raises SignedOutError if `token` (see `Follower`) is no longer valid.
         """
         changed = await self.follower.past(task_id, after_revision, min(timeout_s, _WAIT_MAX_S), token)
         return changed or await self.task(task_id)
@@ -435,7 +439,7 @@ class Service:
 
     @needs(Right.RUN_TASKS)
     async def reject(self, task_id: str, project_id: str | None = None) -> Task:
-        """Reject the canary. The upgrade then ends as FAILED, and the task `rejection_id` takes the node back."""
+        """Reject the canary. The upgrade ends as FAILED, and a new task (`rejection_id`) reverts the node."""
         return await self._changed("reject", Rejection(self.store, self.backend).request, task_id, project_id)
 
     @needs(Right.RUN_TASKS)
@@ -453,7 +457,7 @@ class Service:
     async def _changed(
         self, action: str, change: Callable[[Task], Awaitable[None]], task_id: str, project_id: str | None
     ) -> Task:
-        """Change the task, and return it as it is afterwards."""
+        """Apply an audited change to a task, and return the updated task."""
         task = await self.task(task_id, project_id)
         note(action, project_id=task.project_id, cluster_id=task.cluster_id, task_id=task.id)
         try:
@@ -467,7 +471,7 @@ class Service:
 
 
 def _may_delete(cluster: Cluster) -> None:
-    """Raise UsageError for an adopted cluster."""
+    """Note the deletion request for the audit log, and raise UsageError if the cluster is adopted."""
     note("cluster.delete", project_id=cluster.project_id, cluster_id=cluster.id, subject=cluster.name)
     if not kind_of(cluster.driver).created:
         raise UsageError(

@@ -1,1 +1,1 @@
-"""Simulated clusters and hosts behind the same protocols as the real ones."""
+"""Simulated clusters and hosts that implement the same protocols as real ones."""

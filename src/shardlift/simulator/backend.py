@@ -18,7 +18,7 @@ from shardlift.text.remedy import advise
 
 
 class SimBackend(Backend):
-    """One world and a fixed set of images. Every call passes `interceptor`."""
+    """A backend for one simulated cluster and a fixed set of images. Every call goes through `interceptor`."""
 
     def __init__(
         self,

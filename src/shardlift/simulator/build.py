@@ -1,4 +1,4 @@
-"""Builds simulated clusters of any shape."""
+"""Factories for simulated clusters, nodes and images."""
 
 from __future__ import annotations
 
@@ -39,9 +39,9 @@ def sim_image(version: str, engine: EngineKind = EngineKind.OPENSEARCH) -> Image
 def build_world(
     cluster: Cluster, clock: Clock, *, indices: Sequence[IndexSpec], disk_bytes: int | None = None
 ) -> World:
-    """Return a running, green cluster. Its copies are spread evenly, and other data fills a fifth of each disk.
+    """Build a running, green cluster with evenly distributed shards. Other data fills 20% of each disk.
 
-    Raises ValueError if no node may hold a copy.
+    Raises ValueError if a shard copy cannot be allocated to any node.
     """
     nodes = [_node(node, cluster, at) for at, node in enumerate(cluster.nodes)]
     if disk_bytes is not None:
@@ -66,7 +66,7 @@ def build_world(
 
 
 def extra_node(world: World, node: Node, image: Image) -> SimNode:
-    """Return another node, not started yet. Its machine is like the others, and its disk is empty."""
+    """Build an additional, stopped node with the same hardware as the others and no shard data."""
     like = next(iter(world.nodes.values()))
     stopped = _stopped_node(node, image, image.id, f"id-new-{world.new_number()}")
     return replace(

@@ -1,7 +1,7 @@
-"""The clock of a simulated cluster: it runs faster than real time, but waits for Shardlift's work.
+"""The clock of a simulated cluster, which runs faster than real time but pauses while Shardlift computes.
 
-A time limit must not expire because the machine was busy. So while Shardlift works on a cluster, the cluster's time
-passes only during sleeps. It stops while a process waits for the CPU or the database (docs/simulator.md).
+A timeout must not expire just because the machine is busy. While Shardlift works on a cluster, simulated time therefore
+advances only during sleeps, not while a process waits for the CPU or the database (docs/simulator.md).
 """
 
 from __future__ import annotations
@@ -12,15 +12,15 @@ from datetime import UTC, datetime
 
 
 class ClusterClock:
-    """The time of one simulated cluster, from 0 on. `now` is the real wall time.
+    """The simulated time of one cluster, starting at 0. `now` returns the real wall-clock time.
 
-    While Shardlift does not work on the cluster, its time runs `speed` times as fast as real time, also without any
-    process. Between `begin` and `end`, it advances only when a sleep ends, to the end of that sleep.
+    While the cluster is idle, its time runs `speed` times as fast as real time, even if no process is running. Between
+    `begin` and `end`, it advances only when a sleep finishes, to that sleep's deadline.
     """
 
     def __init__(self, speed: float) -> None:
         self.speed = speed
-        # The cluster's time, and the real time at which it was that.
+        # The simulated time, and the real time at which it was set.
         self._now_s, self._since_s = 0.0, time.time()
         self._works = 0
         self._wakes: list[float] = []
@@ -34,28 +34,28 @@ class ClusterClock:
         return self._now_s + max(time.time() - self._since_s, 0) * self.speed
 
     def reach(self, now_s: float) -> None:
-        """Advance the time to `now_s`, unless it is later already."""
+        """Advance the simulated time to `now_s`. The clock never moves backward."""
         self._now_s, self._since_s = max(self.elapsed_s(), now_s), time.time()
 
     def begin(self) -> None:
-        """Start to work on the cluster. Several may work on it at the same time."""
+        """Make simulated time advance only during sleeps, until the matching `end`. Calls can overlap."""
         if not self._works:
             self.reach(0)
         self._works += 1
 
     def end(self) -> None:
-        """End the work that `begin` started."""
+        """Undo one call of `begin`. After the last one, the clock runs freely again."""
         if self._works == 1:
             self.reach(0)
         self._works -= 1
 
     async def sleep(self, seconds: float) -> None:
-        """Wait until the cluster's time is so many seconds later. Sleeps end in the order of their ends."""
+        """Sleep for the given number of simulated seconds. Concurrent sleeps finish in deadline order."""
         end_s = self.elapsed_s() + seconds
         self._wakes.append(end_s)
         try:
             pause_s = self._pause_s(seconds)
-            while True:  # ends, because each earlier sleep advances the time
+            while True:  # Terminates because each earlier sleep advances the time.
                 await asyncio.sleep(pause_s)
                 if min(self._wakes) >= end_s:
                     break
@@ -66,6 +66,6 @@ class ClusterClock:
             self._wakes.remove(end_s)
 
     def _pause_s(self, seconds: float) -> float:
-        """Return the real time of a sleep, minus the work since the last one. This keeps `speed` if possible."""
+        """Return the real duration of a sleep, minus the time worked since the last one, to maintain `speed`."""
         worked_s = time.time() - self._since_s if self._works else 0
         return min(max(seconds / self.speed - worked_s, 0), seconds / self.speed)

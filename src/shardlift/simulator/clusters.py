@@ -1,4 +1,4 @@
-"""All simulated clusters of a home, by id. They live in memory, or each in a file that several processes share."""
+"""Storage of simulated clusters by ID, either in memory or in one file each that processes share."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ _FAULTS = TypeAdapter(tuple[Fault, ...])
 
 @dataclass(slots=True, eq=False)
 class SimulatedCluster:
-    """One simulated cluster and its faults. Change both only within `world.changing()`."""
+    """A simulated cluster and its injected faults. Modify them only inside `world.changing()`."""
 
     cluster_id: str
     project_id: str
@@ -45,7 +45,7 @@ class SimulatedCluster:
 
 
 class SimulatedClusters:
-    """All simulated clusters of a home. `folder`: where their files are, None to keep them in memory."""
+    """The simulated clusters of a state directory. If no directory is given, they exist only in memory."""
 
     def __init__(self, folder: Path | None) -> None:
         self._folder = folder
@@ -53,7 +53,7 @@ class SimulatedClusters:
         self._last = 0
 
     def get(self, cluster_id: str) -> SimulatedCluster:
-        """Return a cluster. Raises DriverError if it does not exist, or if its file is damaged."""
+        """Return a simulated cluster. Raises DriverError if it does not exist or its file is corrupt."""
         known = self._loaded.get(cluster_id)
         if known is None:
             if self._folder is None:
@@ -62,13 +62,13 @@ class SimulatedClusters:
         return known
 
     def has(self, cluster_id: str) -> bool:
-        """Whether the cluster exists. Does not read its file."""
+        """Return whether the cluster exists, without reading its file."""
         if cluster_id in self._loaded:
             return True
         return self._folder is not None and _path(self._folder, cluster_id).exists()
 
     def create(self, cluster: Cluster, simulation: Simulation) -> None:
-        """Create a cluster. Its data is on its disks, and no node runs yet. Raises UsageError."""
+        """Create a cluster with its data on disk and all nodes stopped. Raises UsageError."""
         specs, disk_bytes = layout(sum(not one.roles or "data" in one.roles for one in cluster.nodes), simulation)
         clock = ClusterClock(simulation.speed)
         clock.begin()
@@ -88,17 +88,17 @@ class SimulatedClusters:
         self._loaded[cluster.cluster_id] = cluster
 
     def loaded(self) -> tuple[SimulatedCluster, ...]:
-        """Return the clusters that this process has used."""
+        """Return the clusters that this process has loaded or created."""
         return tuple(self._loaded.values())
 
     def saved(self, cluster_id: str) -> str:
-        """Return the cluster as it is now, for `restore`."""
+        """Serialize the cluster's current state to JSON, for use with `restore`."""
         cluster = self.get(cluster_id)
         cluster.world.advance()
         return json.dumps(_document(cluster))
 
     def restore(self, text: str) -> None:
-        """Replace a cluster by what `saved` has returned. Its time goes on from there."""
+        """Replace a cluster with the state serialized by `saved`. Its clock resumes from that state."""
         document = json.loads(text)
         cluster = _empty(document)
         _fill(cluster, document)
@@ -112,7 +112,7 @@ class SimulatedClusters:
                 file.unlink(missing_ok=True)
 
     def addresses(self, count: int, used: frozenset[str]) -> tuple[str, ...]:
-        """Return unused addresses of 198.18.0.0/15. RFC 2544 reserves them for tests, so no machine answers there."""
+        """Return unused addresses from 198.18.0.0/15, which RFC 2544 reserves for testing, so no real host responds."""
         chosen: list[str] = []
         for _ in range(_ADDRESSES):
             if len(chosen) == count:
@@ -130,9 +130,9 @@ _ADDRESSES = 2**17 - 2
 
 
 class _InFile(Storage):
-    """Stores a cluster in a file. Each change replaces the whole file, and other processes then load it again.
+    """File storage for a simulated cluster. Each change rewrites the file, which other processes then reload.
 
-    Scheduled events do not write. Each process runs them itself, with the same result.
+    Scheduled events are not written. Each process runs them itself and gets the same result.
     """
 
     def __init__(self, path: Path, cluster: SimulatedCluster) -> None:
@@ -193,7 +193,7 @@ def _load(path: Path) -> SimulatedCluster:
     cluster = _empty(_read(path))
     storage, clock = _InFile(path, cluster), cluster.clock
     storage.load()
-    clock.reach(cluster.world.now_s + (time.time() - path.stat().st_mtime) * clock.speed)  # it ran without any process
+    clock.reach(cluster.world.now_s + (time.time() - path.stat().st_mtime) * clock.speed)  # Add time since the save.
     cluster.world.storage = storage
     return cluster
 
@@ -245,9 +245,10 @@ def _missing(cluster_id: str) -> DriverError:
 
 
 def layout(data_nodes: int, simulation: Simulation) -> tuple[list[IndexSpec], int]:
-    """Return the indices, and the bytes of each disk: four times the data of its node, but at least 100,000 MiB.
+    """Return the index specifications and the per-node disk size in bytes for a simulation.
 
-    Raises UsageError if the simulation has a wrong value.
+    Each disk is four times the size of its node's data, and at least 100,000 MiB. Raises UsageError for invalid
+    options.
     """
     if not data_nodes and simulation.data_bytes:
         raise UsageError(
@@ -287,13 +288,13 @@ def _bounded(name: str, value: int, least: int, most: int, *, of: str = "") -> N
 
 
 def _shut_down(world: World) -> None:
-    """Stop all nodes as after a power cut. Their data stays on their disks."""
+    """Stop all nodes as a power failure would. Their data stays on disk."""
     for node in world.nodes.values():
         world.keep(node)
         node.pid, node.up, node.serving, node.booted = None, False, False, False
     world.elected = None
     for copy in world.copies:
         world.routing.put(copy, CopyState.UNASSIGNED, reason="CLUSTER_RECOVERED")
-        # Replicas wait for the node that has their data, as after a node has left.
+        # Delay replica allocation until the node with the data returns, as when a node leaves.
         copy.delayed_until_s = world.now_s + _REPLICAS_WAIT_S
     world.later(_REPLICAS_WAIT_S, "reroute")

@@ -1,4 +1,4 @@
-"""The backend and the driver of many simulated clusters. Each call goes to the world of one cluster."""
+"""The backend and driver for multiple simulated clusters. Each call is routed to one cluster's simulation."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _HTTP_PORT, _TRANSPORT_PORT = 9200, 9300
 
 
 class ClustersBackend(Backend):
-    """Many simulated clusters, each with its own clock."""
+    """A backend for multiple simulated clusters, each with its own clock."""
 
     def __init__(self, clusters: SimulatedClusters, images: Images) -> None:
         self.simulated = clusters
@@ -36,7 +36,7 @@ class ClustersBackend(Backend):
         return self._driver
 
     def register_cluster(self, cluster: Cluster, simulation: Simulation | None) -> None:
-        if not self.simulated.has(cluster.id):  # a killed `cluster create` may have created it
+        if not self.simulated.has(cluster.id):  # An interrupted `cluster create` may have created it.
             self.simulated.create(cluster, simulation or Simulation())
 
     def clock(self, cluster: Cluster, real: Clock) -> Clock:
@@ -49,9 +49,9 @@ class ClustersBackend(Backend):
 
 
 class _Client(SimEngine):
-    """While a client is open, Shardlift works on the cluster, and the cluster's time waits for that work.
+    """An engine client that keeps the cluster's clock from running freely while it is open.
 
-    The cluster can read the repositories of its whole project.
+    The cluster can read the snapshot repositories of all clusters in its project.
     """
 
     def __init__(self, cluster: SimulatedCluster, clusters: SimulatedClusters) -> None:
@@ -71,7 +71,7 @@ class _Client(SimEngine):
 
 
 class ClustersDriver(SimDriver):
-    """Finds the world of a node by its cluster id. Images need no preparation."""
+    """A driver that looks up each node's simulation by cluster ID. Images need no preparation."""
 
     def __init__(self, clusters: SimulatedClusters) -> None:
         self._clusters = clusters
@@ -100,7 +100,7 @@ class ClustersDriver(SimDriver):
 
     @staticmethod
     def _start_all(world: World) -> None:
-        """Start all nodes of a new cluster at once. Each change writes the whole cluster to its file."""
+        """Start all nodes of a new cluster in a single change, because each change rewrites the cluster's file."""
         world.advance()
         waiting = [one for one in world.nodes.values() if one.pid is None and not one.extra]
         with world.changing():
@@ -109,7 +109,7 @@ class ClustersDriver(SimDriver):
                 world.start(one)
 
     async def discard(self, node: Node, *, key: str) -> None:
-        """Also remove all records of the task, because this is the last call for a node in a task."""
+        """Discard the node's old data and its records of the task, which makes no further calls for it."""
         await super().discard(node, key=key)
         world = self._world_of(node)
         with world.changing():
@@ -121,14 +121,14 @@ class ClustersDriver(SimDriver):
             simulated.set_aside.pop(again(key), None)
 
     async def delete(self, node: Node) -> None:
-        """Delete a node, and the simulated cluster with its last node or if its file is damaged."""
+        """Delete a node. Delete the whole cluster if this was its last node or its file is corrupt."""
         try:
             world = self._world_of(node)
             if node.name not in world.nodes or world.nodes[node.name].extra:
                 await super().delete(node)
             else:
                 with world.changing():
-                    # The whole cluster is being deleted, so no event may happen any more.
+                    # The whole cluster is being deleted, so cancel all scheduled events.
                     world.due.clear()
                     world.elected = None
                     world.nodes.pop(node.name, None)

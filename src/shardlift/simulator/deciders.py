@@ -1,8 +1,8 @@
-"""The engines' allocation deciders: may this copy be on that node? Only those that matter for an upgrade.
+"""Simulated allocation deciders, limited to those that affect upgrades.
 
-Sources: the classes of the same names in OpenSearch (`org.opensearch.cluster.routing.allocation.decider`) and the
-documentation of both engines on shard allocation. `shardlift.planning.allocation` shares no code with this module, so
-that a mistake there is found here.
+Sources: the classes of the same names in OpenSearch (`org.opensearch.cluster.routing.allocation.decider`) and both
+engines' documentation on shard allocation. This module deliberately shares no code with
+`shardlift.planning.allocation`, so that it exposes bugs there.
 """
 
 from __future__ import annotations
@@ -16,15 +16,15 @@ from shardlift.simulator.parts import Copy, SimIndex, SimNode
 from shardlift.simulator.settings import Filters, own_filters, split_list
 from shardlift.simulator.state import ClusterState
 
-# From these releases on, awareness ignores an index that expands to all nodes.
+# Starting with these releases, allocation awareness ignores indices that auto-expand to all nodes.
 _EXEMPTS = {EngineKind.ELASTICSEARCH: Version(7, 13, 0), EngineKind.OPENSEARCH: Version(3, 7, 0)}
 
 Objection = tuple[str, str, str]
-"""Decider, verdict (NO or THROTTLE), explanation."""
+"""The decider name, its decision (NO or THROTTLE) and an explanation."""
 
 
 def verdicts(cluster: ClusterState, copy: Copy, node: SimNode) -> list[Decision]:
-    """Return all objections to the copy on that node. None means yes. For an assigned copy, the question is a move."""
+    """Return the NO and THROTTLE decisions for allocating or moving a shard copy to a node. Empty means allowed."""
     index = cluster.indices[copy.index]
     return [
         Decision(decider, verdict, explanation, node.name)
@@ -34,24 +34,27 @@ def verdicts(cluster: ClusterState, copy: Copy, node: SimNode) -> list[Decision]
 
 
 def allowed(cluster: ClusterState, copy: Copy, node: SimNode) -> bool:
-    """Whether `verdicts` is empty. Faster: it asks first the deciders that object most often."""
+    """Return whether a shard copy can be allocated to the node.
+
+    This is faster than `verdicts`, because it starts with the deciders that refuse most often.
+    """
     index = cluster.indices[copy.index]
     return not any(True for rule in _LIKELIEST_FIRST for _ in rule(cluster, index, copy, node))
 
 
 def immovable(cluster: ClusterState, copy: Copy) -> bool:
-    """Whether a decider objects to this copy on any node."""
+    """Return whether a decider blocks the shard copy regardless of the target node."""
     index = cluster.indices[copy.index]
     return any(True for rule in _OF_COPY for _ in rule(cluster, index, copy))
 
 
 def takes_none(cluster: ClusterState, node: SimNode) -> bool:
-    """Whether a decider objects to any copy on this node."""
+    """Return whether a decider blocks the allocation of every shard copy to the node."""
     return any(True for rule in _OF_NODE for _ in rule(cluster, node))
 
 
 def unsuitable(cluster: ClusterState) -> Iterator[SimNode]:
-    """Yield the nodes on which `may_remain` objects to all copies."""
+    """Yield the nodes on which no shard copy can remain, because of cluster filters or the high watermark."""
     rules = cluster.in_force
     filters, high = rules.filters, rules.high_percent
     for node in cluster.nodes.values():
@@ -62,7 +65,7 @@ def unsuitable(cluster: ClusterState) -> Iterator[SimNode]:
 
 
 def may_remain(cluster: ClusterState, copy: Copy) -> list[Decision]:
-    """Return objections to the copy on its present node: filters, zone awareness, and the high watermark."""
+    """Return the decisions that force a shard copy off its node: filters, awareness and the high watermark."""
     node = cluster.nodes[copy.node or ""]
     index = cluster.indices[copy.index]
     objections = [*_filter(cluster, index, copy, node), *_awareness(cluster, index, copy, node)]
@@ -86,7 +89,7 @@ def _same_shard(cluster: ClusterState, index: SimIndex, copy: Copy, node: SimNod
 
 
 def _node_version(cluster: ClusterState, index: SimIndex, copy: Copy, node: SimNode) -> Iterator[Objection]:
-    del index  # also with segment replication, as on OpenSearch 2.19
+    del index  # Also applies with segment replication, as on OpenSearch 2.19.
     primary = cluster.primary(copy.group)
     if copy.primary:
         if copy.node is None:

@@ -1,4 +1,4 @@
-"""The hosts of a simulated cluster. `World.effects` lists each change, but no repeated call."""
+"""The driver for simulated hosts. `World.effects` records each change, but not repeated calls with no effect."""
 
 # ruff: noqa: ARG002  # the protocol names the arguments
 
@@ -28,11 +28,11 @@ from shardlift.system.program import Ended
 
 _STOP_S = 0.3
 _SCRIPT_S, _REBOOT_S = 5.0, 40.0
-_FULL = 0.96  # of a disk: `World.fill_disk` fills more
+_FULL = 0.96  # Just below the level that `World.fill_disk` produces.
 
 
 class SimDriver(Machines, Provisioner, Keeper):
-    """The driver of one world."""
+    """The host driver for a single simulated cluster."""
 
     prepares_at_once = True
 
@@ -79,7 +79,7 @@ class SimDriver(Machines, Provisioner, Keeper):
         return ProcessSeen(simulated.pid or 1, float(simulated.pid or 1))
 
     async def stop(self, node: Node, *, timeout_s: float) -> Stopped:
-        """A process that hangs ignores SIGTERM. It is killed after `timeout_s`."""
+        """Stop the node's process. A hung process ignores SIGTERM and is killed after `timeout_s`."""
         simulated = self._node(node)
         if simulated.pid is None:
             return Stopped(already=True, killed=False, took_s=0)
@@ -202,7 +202,7 @@ class SimDriver(Machines, Provisioner, Keeper):
         self._stopped(node)
         tree = self._tree(node, key)
         async with self._effect("return", node):
-            membership.leave(self._world_of(node), simulated)  # if it was killed, the others may not know yet
+            membership.leave(self._world_of(node), simulated)  # The cluster may not have noticed a kill yet.
             folders.return_to(simulated, simulated.kept[key], tree)
             simulated.kept[key].attempts.add(attempt)
 
@@ -213,7 +213,7 @@ class SimDriver(Machines, Provisioner, Keeper):
                 simulated.kept.pop(key, None)
 
     def _tree(self, node: Node, key: str) -> KeptTree:
-        """Return the kept data. Raises DriverError unless it is whole, and belongs to this node."""
+        """Return the node's rollback data. Raises DriverError if it is missing, corrupt or from another node."""
         simulated, remedy = self._node(node), "restore a snapshot into a new cluster"
         kept = simulated.kept.get(key)
         if kept is None or kept.tree is None:
@@ -239,7 +239,7 @@ class SimDriver(Machines, Provisioner, Keeper):
         await self._errand(f"{what} {key}", node, what)
 
     async def _errand(self, name: str, node: Node, what: str) -> None:
-        """Do something once that changes nothing else in the simulated cluster."""
+        """Record a host action that has no other effect on the simulation, unless it is already recorded."""
         simulated = self._node(node)
         if name not in simulated.errands:
             async with self._effect(what, node):
@@ -304,7 +304,7 @@ class SimDriver(Machines, Provisioner, Keeper):
 
     @asynccontextmanager
     async def _effect(self, what: str, node: Node) -> AsyncIterator[None]:
-        """Wrap one change of a host. A fault can happen before or after the change, never in the middle."""
+        """Wrap a single host change. Faults can be injected before or after it, but not during it."""
         await self._interceptor.before(f"host.{what}", node.name, effect=True)
         world = self._world_of(node)
         with world.changing():

@@ -57,9 +57,10 @@ _WATERMARKS = {"low": "85%", "high": "90%", "flood_stage": "95%"}
 
 
 class _Responses(Engine):
-    """Answers from the state of the world. Each call passes `interceptor`, and takes `_CALL_S` after its work.
+    """An engine client that responds from the simulated state.
 
-    `addresses`: where the caller expects nodes. One that has another address now does not answer there.
+    Each call goes through `interceptor`, and sleeps for `_CALL_S` after doing its work. `addresses` holds the node
+    addresses that the caller expects; a node whose address has changed does not respond.
     """
 
     def __init__(
@@ -80,7 +81,7 @@ class _Responses(Engine):
         abandoned: tuple[AbandonedHistory, ...] = (),
         verifications: Verifications = NO_VERIFICATIONS,
     ) -> Observation:
-        del backups  # they cost nothing here
+        del backups  # Always included, because they are cheap to simulate.
         async with self._call("observe") as world:
             seen = Observation(
                 at=world.clock.now(),
@@ -125,7 +126,7 @@ class _Responses(Engine):
             answer = answer and self._addresses.get(node, known.address) == known.address
             await self._done("answers", node, effect=False)
         except EngineError:
-            return False  # the protocol has no errors here
+            return False  # The protocol does not allow this method to raise.
         return answer
 
     async def search_through(self, node: str, index: str) -> None:
@@ -143,16 +144,16 @@ class _Responses(Engine):
             stray = self._world.nodes[node].stray and self._world.nodes[node].awake
             await self._done("is_stray", "", effect=False)
         except EngineError:
-            return False  # the protocol has no errors here
+            return False  # The protocol does not allow this method to raise.
         return stray
 
     async def health(
         self, *, wait_stable: bool = False, wait_status: Health | None = None, wait_nodes: int = 0, timeout_s: float = 0
     ) -> HealthSeen:
-        """Sleep from event to event until the cluster has the wanted state, for at most `timeout_s`."""
+        """Return the cluster health, waiting up to `timeout_s` seconds for the requested conditions."""
         await self._interceptor.before("health", "", effect=False)
         clock, until_s = self._world.clock, self._world.clock.elapsed_s() + timeout_s
-        while True:  # ends by the clock
+        while True:  # Bounded by the timeout.
             world = self._answering()
             health = _health(world, timed_out=False)
             wants = (wait_stable and not health.stable) or wait_status not in {None, health.status}
@@ -220,7 +221,7 @@ class _Responses(Engine):
 
     async def retry_failed(self) -> None:
         async with self._call("retry_failed", effect=True):
-            """Simulated copies never fail."""
+            """Do nothing: simulated shard allocations never fail."""
 
     async def try_moves(self, moves: tuple[Move, ...]) -> tuple[MoveVerdict, ...]:
         async with self._call("try_moves") as world:
@@ -276,7 +277,7 @@ class _Responses(Engine):
             snapshots.register(world, name, definition)
 
     async def verify_repository(self, name: str) -> str:
-        async with self._call("verify_repository", name) as world:  # no effect: the engine removes its test files
+        async with self._call("verify_repository", name) as world:  # Not a change: test files are removed again.
             return snapshots.verify(world)
 
     async def repositories(self) -> tuple[RepositorySeen, ...]:
@@ -319,7 +320,7 @@ class _Responses(Engine):
         await self._done(call, where, effect=effect)
 
     async def _done(self, call: str, where: str, *, effect: bool) -> None:
-        # After the work: no time may pass between the check of the lease and the effect.
+        # Sleep only after the work, so that no time passes between the caller's lease check and the change.
         await self._interceptor.after(call, where, effect=effect)
         await self._world.clock.sleep(_CALL_S)
 
@@ -338,7 +339,7 @@ class SimEngine(RecoveryGuard, _Responses):
 
 
 def _with_repository(world: World) -> World:
-    """Return the world. Raises EngineError while its repository fails."""
+    """Return the simulated cluster, or raise EngineError if its snapshot repository is disabled."""
     if world.repository_disabled:
         reason = "the contents of the repository do not match its expected state; it has been disabled"
         raise EngineError(f"repository_exception: {reason}", status=_DISABLED)
@@ -346,7 +347,7 @@ def _with_repository(world: World) -> World:
 
 
 def _before_voting(world: World) -> bool:
-    """Whether some node runs Elasticsearch 6, which has no voting configuration."""
+    """Return whether any node runs Elasticsearch 6, which has no voting configuration."""
     return any(
         node.up and node.engine is EngineKind.ELASTICSEARCH and node.version.major < _FIRST_VOTING
         for node in world.nodes.values()
@@ -360,7 +361,7 @@ def _voting(world: World) -> VotingSeen | None:
 def _defaults(world: World) -> dict[str, str]:
     watermarks = {f"cluster.routing.allocation.disk.watermark.{key}": value for key, value in _WATERMARKS.items()}
     known = {**watermarks, "indices.recovery.max_bytes_per_sec": DEFAULT_RATE, **world.configured}
-    # The engines leave out what a request has set.
+    # Like the real engines, omit defaults that are overridden through the API.
     return {key: value for key, value in known.items() if key not in world.persistent and key not in world.transient}
 
 
@@ -454,7 +455,7 @@ def _seen(
     load_1m: float,
     writes: int,
 ) -> NodeSeen:
-    """Return a member. Between two looks at a thousand nodes, nearly all stay the same."""
+    """Build a node observation. It is cached because few nodes of a large cluster change between polls."""
     name, node_id, ephemeral_id, address = names
     return NodeSeen(
         name=name,
@@ -484,7 +485,7 @@ def _seen(
 
 
 def _explained(world: World, copy: Copy) -> Explanation:
-    """As `_cluster/allocation/explain`, which does not ask the deciders about a copy that is moving."""
+    """Simulate `_cluster/allocation/explain`, which skips the deciders for a shard copy that is moving."""
     if copy.state in (CopyState.RELOCATING, CopyState.INITIALIZING):
         return Explanation(copy.index, copy.shard, copy.primary, "yes", ())
     against_staying = tuple(may_remain(world, copy)) if copy.node is not None else ()

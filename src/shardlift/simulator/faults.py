@@ -1,4 +1,4 @@
-"""Faults on demand: how each starts, happens and ends. They change only simulated clusters, never Shardlift."""
+"""On-demand fault injection. Faults affect only simulated clusters, never Shardlift itself."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ FAULTS_MAX = 100
 
 
 def add(cluster: SimulatedCluster, fault: Fault) -> None:
-    """Start the fault. Raises UsageError if it is impossible, and BusyError if there are too many."""
+    """Inject a fault. Raises UsageError if it cannot be applied, and BusyError if too many are active."""
     world = cluster.world
     with world.changing():
         world.advance()
@@ -42,7 +42,7 @@ def listed(cluster: SimulatedCluster) -> tuple[Fault, ...]:
 
 
 def clear(cluster: SimulatedCluster, fault_id: str | None) -> tuple[Fault, ...]:
-    """End one fault, or all, and repair what they broke. Returns them. Raises NotFoundError."""
+    """Remove one fault or all faults, undo their effects, and return them. Raises NotFoundError."""
     with cluster.world.changing():
         cluster.world.advance()
         if fault_id is not None and fault_id not in cluster.faults:
@@ -60,7 +60,7 @@ def clear(cluster: SimulatedCluster, fault_id: str | None) -> tuple[Fault, ...]:
 
 
 def fail_step(cluster: SimulatedCluster, node: str, order: int) -> None:
-    """Raise DriverError if a fault wants this sub-step to fail."""
+    """Raise DriverError if an injected fault matches this sub-step."""
     cluster.world.advance()
     fault = next((one for one in cluster.faults.values() if _fails(one, node, order)), None)
     if fault is None:
@@ -77,7 +77,7 @@ def fail_step(cluster: SimulatedCluster, node: str, order: int) -> None:
 
 
 def fault_of_call(cluster: SimulatedCluster, call: str) -> Fault | None:
-    """Return the fault that decides the answer to this CSS call, None if the call works. Counts it as used."""
+    """Return the fault injected into a CSS API call and count it as triggered, or return None if there is none."""
     cluster.world.advance()
     fault = next((one for one in cluster.faults.values() if one.kind is FaultKind.CALL and one.call == call), None)
     if fault is not None:
@@ -87,7 +87,7 @@ def fault_of_call(cluster: SimulatedCluster, call: str) -> Fault | None:
 
 
 def started(cluster: SimulatedCluster, node: str) -> None:
-    """Count the start of a process. After enough failed starts, the next one works."""
+    """Count a start attempt against the node's startup fault, and remove the fault once it is exhausted."""
     fault = next((one for one in cluster.faults.values() if one.kind is FaultKind.NO_START and one.node == node), None)
     if fault is not None and fault.times is not None:
         with cluster.world.changing():
@@ -100,7 +100,7 @@ def _fails(fault: Fault, node: str, order: int) -> bool:
 
 
 def _used(cluster: SimulatedCluster, fault: Fault) -> int | None:
-    """Count the fault as used once. Returns how many times are left, None for no limit."""
+    """Decrement a fault's remaining count and return it, or return None if the fault has no limit."""
     if fault.times is None:
         return None
     left = fault.times - 1
@@ -132,7 +132,7 @@ def _begin(cluster: SimulatedCluster, fault: Fault) -> None:
             world.hang_node(name)
         case FaultKind.DISK_FULL:
             world.fill_disk(name)
-        case _:  # step and call wait for their sub-step or call
+        case _:  # STEP and CALL faults are triggered later.
             return
 
 

@@ -1,7 +1,7 @@
-"""The data folders of simulated nodes: what survives a stop of all nodes, and what a return to kept files brings back.
+"""Data directories of simulated nodes: what survives a full-cluster restart, and what a rollback restores.
 
-The cluster has one state, which lives on in the folders of its master-eligible nodes. Only a return to kept files gives
-a node an older one. It counts once such a node is elected, and no master with the newer state is awake.
+There is a single cluster state, persisted in the directories of the master-eligible nodes. Only a rollback gives a node
+an older state. That state takes effect when such a node is elected while no master with the newer state is running.
 """
 
 from __future__ import annotations
@@ -14,25 +14,28 @@ from shardlift.simulator.state import ClusterState
 
 
 def close(cluster: ClusterState, node: SimNode) -> None:
-    """Write into the folder what the process knows as it ends."""
+    """Write a stopping node's version and cluster state to its data directory."""
     if node.booted:
         node.folder.opened_by = node.release
-    if node.kept and node.eligible and node.up:  # without kept files, nobody will ask for it
+    if node.kept and node.eligible and node.up:  # The state is needed only for a rollback.
         node.folder.state = _metadata(cluster)
 
 
 def too_new(node: SimNode) -> bool:
-    """Whether a newer version than the node's has opened its folder."""
+    """Return whether the node's data directory was opened by a newer version than the installed one."""
     return node.folder.opened_by is not None and node.folder.opened_by > node.release
 
 
 def joined(node: SimNode) -> None:
-    """Give the node the present state of the cluster."""
+    """Mark a joining node as having the current cluster state."""
     node.remembers, node.folder.state, node.folder.returned = True, None, False
 
 
 def elected(cluster: ClusterState, node: SimNode) -> None:
-    """Let a new master read the state from its disk, if no master has it in memory. Transient settings are lost."""
+    """Load a new master's cluster state from disk, unless a master-eligible node still has it in memory.
+
+    Loading it from disk discards transient settings.
+    """
     if not any(one.eligible and one.awake and one.remembers for one in cluster.nodes.values()):
         cluster.transient.clear()
         cluster.recovers_at_s = None
@@ -46,19 +49,19 @@ def elected(cluster: ClusterState, node: SimNode) -> None:
 
 
 def data_bytes(cluster: ClusterState, node: SimNode) -> int:
-    """Return the size of the data of a stopped node."""
+    """Return the size of a stopped node's data, in bytes."""
     return sum(cluster.indices[index].copy_bytes for index, _ in node.disk if index in cluster.indices)
 
 
 def keep(cluster: ClusterState, node: SimNode, kept: KeptFiles) -> None:
-    """Keep the folder of a stopped node."""
+    """Save a copy of a stopped node's data directory for rollback."""
     state = node.folder.state or (_metadata(cluster) if node.eligible else None)
     kept.tree = deepcopy(KeptTree(node.node_id, list(node.disk.items()), Folder(node.folder.opened_by, state)))
     kept.touched = kept.damaged = False
 
 
 def return_to(node: SimNode, kept: KeptFiles, tree: KeptTree) -> None:
-    """Give a stopped node its kept release, and a copy of its kept folder."""
+    """Restore a stopped node's old version and a copy of its saved data directory."""
     tree = deepcopy(tree)
     node.image_id, node.engine, node.version = kept.image_id, kept.engine, kept.version
     node.disk, node.folder = dict(tree.disk), tree.folder
@@ -78,7 +81,7 @@ def _metadata(cluster: ClusterState) -> Metadata:
 
 
 def _go_back(cluster: ClusterState, state: Metadata) -> None:
-    """Replace the cluster's state by an older one. All copies must be found on the disks again."""
+    """Replace the cluster state with an older one. All shard copies must then be recovered from disk."""
     state, before = deepcopy(state), cluster.shards
     for node in cluster.nodes.values():
         cluster.keep(node)

@@ -1,4 +1,4 @@
-"""The calls of `engine.protocol.Indices` on a simulated cluster."""
+"""The simulated implementation of `engine.protocol.Indices`."""
 
 from __future__ import annotations
 
@@ -20,7 +20,10 @@ Calling = Callable[..., AbstractAsyncContextManager[World]]
 
 
 class SimIndices:
-    """`call` wraps each call, as those of `SimEngine`. Old and new index must have the same number of shards."""
+    """The index API of a simulated cluster. `call` wraps each request, as in `SimEngine`.
+
+    Reindexing requires the source and target to have the same number of shards.
+    """
 
     def __init__(self, call: Calling) -> None:
         self._call = call
@@ -64,7 +67,7 @@ class SimIndices:
         return False
 
     async def read_filters(self) -> ReadFilters:
-        """A simulated cluster is unsecured."""
+        """Return no filters, because simulated clusters have no security."""
         return ReadFilters()
 
     async def begin_reindex(self, old: str, new: str, per_second: int) -> str:
@@ -144,7 +147,7 @@ def _create(world: World, body: IndexBody) -> None:
 
 
 def _newest(world: World, data_stream: str) -> SimIndex:
-    """Return the index to which a data stream writes. An index that was put into it later has another name."""
+    """Return the write index of a data stream. Indices added to it later lack the `.ds-` prefix and are ignored."""
     found = [one for one in world.indices.values() if one.data_stream == data_stream and one.name.startswith(".ds-")]
     return max(found, key=lambda one: one.name)
 

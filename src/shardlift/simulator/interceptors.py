@@ -1,4 +1,4 @@
-"""The places in which a trial can watch, fail or end a call to a simulated cluster."""
+"""Hooks that let a trial observe, fail or interrupt calls to a simulated cluster."""
 
 from __future__ import annotations
 
@@ -6,24 +6,25 @@ from typing import Protocol
 
 
 class Interceptor(Protocol):
-    """Every call to a cluster or a host passes both methods.
+    """A pair of hooks that run before and after every call to a simulated cluster or host.
 
-    `call` is the engine's method, or `host.` and the host's effect. `where` names the node or setting. `effect`: the
-    call changes something.
+    `call`: the engine method, or `host.` followed by the host action.
+    `where`: the node or setting.
+    `effect`: whether the call changes anything.
 
-    Both methods may sleep, and may raise what real calls raise. A BaseException ends the caller as a kill does. Nothing
-    else sleeps before an effect: no time passes between the caller's last check of its lease and the effect.
+    Both hooks can sleep, and can raise the same errors as real calls. A BaseException simulates killing the caller.
+    Nothing else sleeps before a change, so no time passes between the caller's last lease check and the change.
     """
 
     async def before(self, call: str, where: str, *, effect: bool) -> None:
-        """The call has not read or changed anything yet."""
+        """Run before the call reads or changes anything."""
 
     async def after(self, call: str, where: str, *, effect: bool) -> None:
-        """The call has done its work, but the caller does not know."""
+        """Run after the call has done its work, but before the caller receives the result."""
 
 
 class NoInterceptor:
-    """Lets every call pass."""
+    """An interceptor that lets every call through."""
 
     async def before(self, call: str, where: str, *, effect: bool) -> None:
         """Do nothing."""

@@ -11,7 +11,7 @@ _POOL = "nodes"
 
 
 class SimulatedLoadBalancer:
-    """Sends clients to all nodes except `World.without_clients`."""
+    """A load balancer that routes to all nodes except those in `World.without_clients`."""
 
     def __init__(self, world: World, interceptor: Interceptor) -> None:
         self._world = world

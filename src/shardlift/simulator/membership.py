@@ -1,15 +1,14 @@
-"""Which nodes are in the cluster, which of them vote, and which is the elected master.
+"""Simulated cluster membership, voting configuration and master election.
 
-The voting configuration has an odd number of live voters, as in the engines' `Reconfigurator`. Once it had three, it
-keeps at least three. The master needs a majority of the present configuration for each change, also for a smaller
-configuration. So nodes that leave at the same moment all count against the old one. A master without a majority steps
-down.
+The voting configuration has an odd number of live voters, as in the engines' `Reconfigurator`. Once it has three, it
+never has fewer. Every change, including shrinking the configuration, needs a majority of the current one, so nodes that
+leave simultaneously all count against the old configuration. A master without a majority steps down.
 
-The times are rounded measurements of real nodes. Others notice a broken connection after half a second, and a node that
-hangs after three failed checks of ten seconds. An election takes about one second.
+Timings are rounded measurements of real nodes. A broken connection is detected after half a second, and a hung node
+after three failed checks of ten seconds each. An election takes about one second.
 
-Real nodes that wait for a master ask every second. Simulated ones ask only after a change that may let them join. So a
-cluster that no node can join costs nothing, even after days.
+Real nodes retry joining every second. Simulated nodes retry only after a change that could let them join, so a cluster
+that no node can join uses no CPU, even over days.
 """
 
 from __future__ import annotations
@@ -23,7 +22,7 @@ from shardlift.simulator.state import ClusterState
 _NOTICED_DEAD_S = 0.5
 _NOTICED_HUNG_S = 30.0
 _ELECTION_S = 0.8
-# From a node's leaving to the configuration without it: two publications, the node's list and the configuration.
+# Removing a departed voter takes two cluster state publications: the node list, then the voting configuration.
 _RECONFIGURED_S = 0.3
 _JOIN_AGAIN_S = 1.0
 _START_FAILS_S = 1.0
@@ -46,20 +45,20 @@ def begin(cluster: ClusterState, node: SimNode) -> None:
 
 
 def end(cluster: ClusterState, node: SimNode) -> None:
-    """End the process. Its data stays on its disk. The other nodes do not know yet."""
+    """Stop a node's process, keeping its data on disk. The other nodes do not detect this yet."""
     folders.close(cluster, node)
     node.pid, node.serving, node.hung, node.booted = None, False, False, False
     cluster.keep(node)
 
 
 def notice(cluster: ClusterState, node: SimNode) -> None:
-    """Let the other nodes remove a node that does not answer, after a while."""
+    """Schedule the removal of an unresponsive node after the fault detection delay."""
     hung_pid = (node.pid or 0) if node.hung else 0
     cluster.later(_NOTICED_HUNG_S if node.hung else _NOTICED_DEAD_S, "gone", node.name, hung_pid)
 
 
 def wake(cluster: ClusterState, node: SimNode) -> None:
-    """Let a node continue that hung. If the cluster has removed it, it joins again with its data."""
+    """Resume a hung node. If the cluster has removed it, it rejoins with its data."""
     if not node.hung:
         return
     node.hung = False
@@ -97,9 +96,9 @@ def clear_exclusions(cluster: ClusterState) -> None:
 
 
 def reconfigure(cluster: ClusterState) -> None:
-    """Let the master adapt the voting configuration to the nodes in the cluster, if it has a majority.
+    """Update the voting configuration to match the cluster's nodes, if the master has a majority.
 
-    Nodes that wait to join ask again, because their votes may complete the majority.
+    Nodes that are waiting to join retry, because their votes may complete the majority.
     """
     _ask_again(cluster)
     if cluster.elected is None or not _can_publish(cluster):
@@ -122,7 +121,7 @@ def reconfigure(cluster: ClusterState) -> None:
 
 
 def _can_publish(cluster: ClusterState) -> bool:
-    """Whether the working nodes in the cluster have a majority in the voting configuration."""
+    """Return whether the responsive members have a majority in the voting configuration."""
     return cluster.quorum_without(())
 
 
@@ -165,7 +164,10 @@ def _reconfigured(cluster: ClusterState) -> str:
 
 
 def _gone(cluster: ClusterState, name: str, hung_pid: int) -> str:
-    """`hung_pid`: the process that hung, 0 if it had ended. By now, it may work again, or another may run."""
+    """Remove an unresponsive node from the cluster, unless it was hung and has since resumed or restarted.
+
+    `hung_pid` is the ID of the hung process, or 0 if the process had exited.
+    """
     node = cluster.nodes[name]
     if not node.up or (hung_pid and not (node.hung and node.pid == hung_pid)):
         return ""
@@ -182,10 +184,10 @@ def _booted(cluster: ClusterState, name: str, pid: int) -> str:
 
 
 def _joins(cluster: ClusterState, name: str, pid: int) -> str:
-    """Let a booted node join. Without a master that has a majority, the node waits.
+    """Add a booted node to the cluster. The node keeps waiting until there is a master with a majority.
 
-    All others may be newer than the node. They refuse it only if they have a majority without it. If not, the cluster
-    could never remove the node from its state, so the node is still in it.
+    If all other nodes are newer, they reject it only if they have a majority without it. Otherwise they could never
+    have removed it from the cluster state, so it is still a member.
     """
     node = cluster.nodes[name]
     if node.pid != pid or node.up or node.hung or node.stray:
@@ -208,7 +210,7 @@ def _joins(cluster: ClusterState, name: str, pid: int) -> str:
 
 
 def _ask_again(cluster: ClusterState) -> None:
-    """Let all nodes that wait for a master with a majority ask again."""
+    """Schedule another join attempt for all nodes that are waiting for a master."""
     if not any(_waits(node) for node in cluster.nodes.values()):
         return
     if not any(isinstance(event, Due) and event.name == _ASK for _, _, event in cluster.due):
@@ -239,12 +241,12 @@ def _start_failed(cluster: ClusterState, name: str, pid: int) -> str:
     return f"{node.name} does not start"
 
 
-# Files contain these names, so they must not change.
+# These names are stored in simulation files and must not change.
 EVENTS: dict[str, Callable[..., str]] = {
     "booted": _booted,
     "start_failed": _start_failed,
     "gone": _gone,
-    "joins": _joins,  # only files of earlier versions contain it
+    "joins": _joins,  # Appears only in files from earlier releases.
     _ASK: _asked,
     "elect": _elect,
     "reconfigure": _reconfigured,
@@ -253,5 +255,5 @@ EVENTS: dict[str, Callable[..., str]] = {
 
 
 def _past(one: SimNode, node: SimNode) -> bool:
-    """Whether `one` has a later major version. Every OpenSearch is later than Elasticsearch."""
+    """Return whether the first node has a newer major version. OpenSearch is always newer than Elasticsearch."""
     return (one.release[0], one.version.major) > (node.release[0], node.version.major)

@@ -1,11 +1,11 @@
 """Allocation, relocation, recovery and promotion of shard copies.
 
-A peer recovery reads from the primary. Source and target each send or receive `indices.recovery.max_bytes_per_sec`, and
-their recoveries share it. If the target already has data of the copy, it receives only the missing operations.
+A peer recovery reads from the primary. Each node sends or receives at `indices.recovery.max_bytes_per_sec`, shared
+among its recoveries. If the target already has the shard's data, it receives only the missing operations.
 
-Two more delays were measured on three real nodes with up to 205 copies each (docs/benchmarks.md). Source and target
-first have to receive the cluster state, which takes equally long for one copy or many. Then each copy needs some work,
-one after the other.
+Two additional delays were measured on three real nodes with up to 205 copies each (docs/benchmarks.md). First, source
+and target must receive the cluster state, which takes the same time for any number of copies. Then each copy has a
+fixed, sequential overhead.
 """
 
 from __future__ import annotations
@@ -54,10 +54,10 @@ def reroute(cluster: ClusterState) -> None:
 
 
 def maybe_unwanted(cluster: ClusterState) -> list[Copy]:
-    """Return the copies to which `may_remain` can object, in the order of the table.
+    """Return the shard copies that may have to leave their nodes, in routing table order.
 
-    These are the copies on unsuitable nodes, and those of indices with filters. All copies are returned if zone
-    awareness is on, or if the low watermark is above the high one.
+    These are the copies on excluded or full nodes, and those of indices with filters. All copies are returned if
+    allocation awareness is enabled, or if the low watermark is above the high one.
     """
     rules = cluster.in_force
     if rules.low_percent > rules.high_percent or rules.value(AWARE_OF):
@@ -71,7 +71,7 @@ def maybe_unwanted(cluster: ClusterState) -> list[Copy]:
 
 
 def node_left(cluster: ClusterState, node: SimNode) -> None:
-    """Unassign the copies of the node, promote replicas of its primaries, and cancel its recoveries."""
+    """Unassign a departed node's shard copies, promote replicas of its primaries, and cancel its recoveries."""
     for move in [one for one in cluster.moves if node.name in (one.source, one.target, one.copy.node)]:
         _cancel(cluster, move)
     for copy in cluster.copies_on(node.name):
@@ -84,7 +84,7 @@ def node_left(cluster: ClusterState, node: SimNode) -> None:
 
 
 def node_joined(cluster: ClusterState, node: SimNode) -> None:
-    """Remove data of deleted indices from the disk of the node."""
+    """Remove the data of deleted indices from a joining node's disk."""
     for group in [group for group in node.disk if group not in cluster.shards]:
         del node.disk[group]
 
@@ -116,7 +116,7 @@ def _promote(cluster: ClusterState, lost: Copy) -> None:
 
 
 def place_new_primary(cluster: ClusterState, copy: Copy) -> bool:
-    """Start the first copy of a shard. Return whether a node may take it."""
+    """Allocate and start the first copy of a shard. Return False if no node can accept it."""
     target = _best(cluster, copy)
     if target is not None:
         copy.aid = cluster.new_number()
@@ -152,7 +152,7 @@ def _holders(cluster: ClusterState) -> dict[Group, list[SimNode]]:
 
 def _assign_replica(cluster: ClusterState, copy: Copy, holders: Sequence[SimNode]) -> None:
     for node in holders:
-        # Another copy of the shard may just have used the data.
+        # Another copy of the shard may have just claimed the data.
         if copy.group in node.disk and allowed(cluster, copy, node):
             _begin(cluster, copy, node)
             return
@@ -161,7 +161,7 @@ def _assign_replica(cluster: ClusterState, copy: Copy, holders: Sequence[SimNode
 
 
 def begin_move(cluster: ClusterState, wish: Wish) -> None:
-    """Start an explicit move of a started copy. Limits of recoveries do not apply."""
+    """Start an explicitly requested shard relocation, ignoring the concurrent recovery limits."""
     copy = next(one for one in cluster.group((wish.index, wish.shard)) if one.node == wish.source)
     _begin(cluster, copy, cluster.nodes[wish.target])
     _plan_next(cluster)
@@ -174,7 +174,7 @@ def _begin_on_best_node(cluster: ClusterState, copy: Copy) -> None:
 
 
 def _best(cluster: ClusterState, copy: Copy) -> SimNode | None:
-    """Return the allowed node with the fewest copies."""
+    """Return the eligible node with the fewest shard copies, or None if there is none."""
     if immovable(cluster, copy):
         return None
     free = [node for node in cluster.nodes.values() if node.up and node.name != copy.node]
@@ -212,13 +212,13 @@ def _begin(cluster: ClusterState, copy: Copy, target: SimNode) -> None:
 
 
 def _known_s(cluster: ClusterState, source: str | None, target: SimNode) -> float:
-    """Return when a recovery that starts now receives its first bytes."""
+    """Return the simulated time at which a recovery that starts now receives its first bytes."""
     late = target.cold and source == cluster.elected
     return cluster.now_s + _ASSIGNED_S + (_MASTER_APPLIES_S if late else 0.0)
 
 
 def received_bytes(cluster: ClusterState, move: Move) -> int:
-    """Return how much of the copy its target has by now."""
+    """Return the number of bytes that a recovery has transferred so far."""
     if move.done:
         return move.total_bytes
     flow = cluster.flow
@@ -240,7 +240,7 @@ def _flow(cluster: ClusterState) -> Flow:
 
 
 def _plan_next(cluster: ClusterState) -> None:
-    """Subtract the bytes that were sent, and schedule the end of the next recovery."""
+    """Update the remaining bytes of all recoveries, and schedule an event for the next one to start or finish."""
     flow = cluster.flow
     if flow is not None:
         for move in cluster.moves:
@@ -248,7 +248,7 @@ def _plan_next(cluster: ClusterState) -> None:
     cluster.flow = flow = _flow(cluster)
     if not cluster.moves:
         return
-    cluster.flow_number = cluster.new_number()  # events with earlier numbers do nothing
+    cluster.flow_number = cluster.new_number()  # Invalidates previously scheduled events.
     ends = [max(move.left_bytes, 0.0) / rate for move, rate in flow.rates.items()]
     begins = [move.known_s - cluster.now_s for move in cluster.moves if move not in flow.rates]
     cluster.later(min(ends + begins), "flowed", cluster.flow_number)
@@ -318,7 +318,7 @@ def _expand(cluster: ClusterState) -> None:
 
 
 def set_replicas(cluster: ClusterState, index: SimIndex, replicas: int, able: frozenset[str] = frozenset()) -> None:
-    """Add unassigned replicas, or remove replicas. Those outside the `able` nodes go first."""
+    """Set an index's replica count. New replicas start unassigned; those on ineligible nodes are removed first."""
     for shard in range(index.primaries):
         _resize(cluster, index.name, shard, replicas + 1, able)
     index.replicas = replicas
@@ -380,5 +380,5 @@ def _uneven(
     return None
 
 
-# Files contain these names, so they must not change.
+# These names are stored in simulation files and must not change.
 EVENTS: dict[str, Callable[..., str]] = {"reroute": _again, "flowed": _flowed}

@@ -1,4 +1,4 @@
-"""The calls of `engine.protocol.Objects` on a simulated cluster. It has aliases, but no templates or pipelines."""
+"""The simulated implementation of `engine.protocol.Objects`. It supports aliases, but not templates or pipelines."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _REFUSED = 400
 
 
 class SimObjects:
-    """`call` wraps each call."""
+    """The alias API of a simulated cluster. `call` wraps each request."""
 
     def __init__(self, call: Calling) -> None:
         self._call = call

@@ -1,4 +1,4 @@
-"""The parts of a simulated cluster: nodes, indices, shard copies and recoveries. Other modules change them."""
+"""The data classes of a simulated cluster: nodes, indices, shard copies and recoveries. Other modules modify them."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import Any
 from shardlift.model import CopyState, EngineKind, ShardCopy, Version
 
 Group = tuple[str, int]
-"""Index and shard number. All copies of a shard have the same."""
+"""The index name and shard number, shared by all copies of a shard."""
 
 MIB = 2**20
 LOAD_1M = 0.1
@@ -18,9 +18,9 @@ LOAD_1M = 0.1
 
 @dataclass(slots=True)
 class Data:
-    """The data of one shard on a disk: operations up to `documents`, under the allocation id `aid`.
+    """A shard's data on disk: the operations up to `documents`, under the allocation ID `aid`.
 
-    `leased`: retention leases keep the operations that it misses, so a recovery need not send its files again.
+    `leased`: retention leases cover the missing operations, so a recovery does not have to copy files.
     """
 
     aid: int
@@ -30,10 +30,11 @@ class Data:
 
 @dataclass(slots=True)
 class Folder:
-    """What a data folder holds besides shards.
+    """The contents of a node's data directory, other than shards.
 
-    `opened_by`: the `SimNode.release` that has used it last. `state`: the cluster's state when the node stopped.
-    `returned`: the folder was made from kept files, and the node has not joined since.
+    `opened_by`: the `SimNode.release` that last opened it.
+    `state`: the cluster state when the node stopped.
+    `returned`: the directory was restored from rollback data, and the node has not joined since.
     """
 
     opened_by: tuple[bool, Version] | None = None
@@ -43,7 +44,7 @@ class Folder:
 
 @dataclass(slots=True)
 class KeptTree:
-    """A kept data folder."""
+    """A copy of a node's data directory, saved for rollback."""
 
     node_id: str
     disk: list[tuple[Group, Data]]
@@ -52,9 +53,10 @@ class KeptTree:
 
 @dataclass(slots=True)
 class KeptFiles:
-    """What a host keeps for one upgrade: the release, and then the data.
+    """A host's rollback data for one upgrade. The old version is saved first, and the data directory later.
 
-    `touched`: the node has opened or created a shard copy since. `attempts`: the returns that are complete.
+    `touched`: the node has opened or created a shard copy since the data was saved.
+    `attempts`: the completed rollback attempts.
     """
 
     image_id: str
@@ -68,20 +70,24 @@ class KeptFiles:
 
 @dataclass(slots=True, eq=False)
 class SimNode:
-    """A node: its host, its process, and whether it is in the cluster (`up`).
+    """A simulated node: its host, its process and its cluster membership (`up`).
 
-    - `serving`: it answers HTTP. `boot_s`: seconds from the start of its process until it is `up` and `serving`.
-    - `starts`: False if its process ends soon after each start.
-    - `disk`: data of the copies that it does not serve now. `filler_bytes`: other programs' data on its disk.
-    - `slowness`: how many times longer it takes to boot, and to send or receive a copy.
-    - `load_1m`: load average of its two processors, None if unknown.
-    - `extra`: someone added it after the cluster was created. It disappears when it is deleted.
-    - `cold`: it has recovered nothing since it booted.
-    - `errands`: what its host has done for the operator, by key. A script that contains `exit 1` fails.
-    - `stray`: it has lost its configuration, and forms a cluster of its own at its next start.
-    - `kept`: what its host keeps, by the upgrade's key. `keep_problem`: why the host cannot, empty if it can.
-    - `fails_with`: id of an image whose process opens the data folder, and then ends.
-    - `remembers`: its process has the cluster's state in memory. `reachable`: its host answers.
+    `serving`: the node responds to HTTP requests.
+    `boot_s`: the seconds from process start until it is `up` and `serving`.
+    `starts`: False if the process exits shortly after every start.
+    `disk`: the data of shard copies that it is not currently serving.
+    `filler_bytes`: the disk space used by other programs.
+    `slowness`: a multiplier for its boot time and recovery times.
+    `load_1m`: the load average of its two processors, or None if unknown.
+    `extra`: it was added after cluster creation, and is removed from the simulation when deleted.
+    `cold`: it has not recovered a shard since it booted.
+    `errands`: the keys of completed host actions. A script that contains `exit 1` fails.
+    `stray`: it has lost its configuration, and will form its own cluster on its next start.
+    `kept`: the host's rollback data, by upgrade key.
+    `keep_problem`: why the host cannot save rollback data, or empty if it can.
+    `fails_with`: the ID of an image whose process opens the data directory and then exits.
+    `remembers`: the process has the cluster state in memory.
+    `reachable`: the host responds.
     """
 
     name: str
@@ -125,7 +131,7 @@ class SimNode:
 
     @property
     def release(self) -> tuple[bool, Version]:
-        """Sorts nodes by age: every OpenSearch is newer than every Elasticsearch, regardless of its number."""
+        """A version sort key that places every OpenSearch release after every Elasticsearch release."""
         return self.engine is EngineKind.OPENSEARCH, self.version
 
     @property
@@ -138,22 +144,22 @@ class SimNode:
 
     @property
     def awake(self) -> bool:
-        """Its process has booted and answers. It votes even before it has joined the cluster."""
+        """Whether the process has booted and is not hung. Such a node votes even before it joins the cluster."""
         return self.pid is not None and self.booted and not self.hung
 
     @property
     def working(self) -> bool:
-        """It is in the cluster, and its process answers."""
+        """Whether the node is in the cluster and its process responds."""
         return self.up and self.pid is not None and not self.hung
 
     def opens_copy(self) -> None:
-        """Note that it opens or creates a shard copy, so that its data differs from all kept data."""
+        """Record that the node opened or created a shard copy, so its data no longer matches its rollback data."""
         for kept in self.kept.values():
             kept.touched = True
 
 
 def again(key: str) -> str:
-    """Return the key under which `hand_over` sets aside data that is newer than what `switch` set aside."""
+    """Return the key under which `hand_over` saves data that is newer than the data saved by `switch`."""
     return f"{key}.again"
 
 
@@ -164,12 +170,14 @@ def _hold_data(roles: frozenset[str]) -> bool:
 
 @dataclass(slots=True, eq=False)
 class Copy:
-    """One entry of the routing table.
+    """A shard copy in the routing table.
 
-    - `target`: the node to which it moves, None if it does not move.
-    - `delayed_until_s`: until then it waits for its node to return.
-    - `documents`: how many operations it has. `aid`: its allocation id. `number`: its position in the table.
-    - `seen` and `sized`: cached `ShardCopy` of it, without and with its size.
+    `target`: the node that it is relocating to, or None.
+    `delayed_until_s`: the time until which allocation waits for its node to return.
+    `documents`: the number of operations that it contains.
+    `aid`: its allocation ID.
+    `number`: its position in the routing table.
+    `seen`, `sized`: its cached `ShardCopy`, without and with the size.
     """
 
     index: str
@@ -201,7 +209,7 @@ class Copy:
 
 @dataclass(slots=True)
 class Shard:
-    """A shard: how many operations were acknowledged, and which allocation ids have all of them."""
+    """A shard's number of acknowledged operations, and the allocation IDs of its in-sync copies."""
 
     acknowledged: int = 0
     in_sync: set[int] = field(default_factory=set)
@@ -220,10 +228,10 @@ class IndexSpec:
 
 @dataclass(slots=True, eq=False)
 class SimIndex:
-    """An index. `settings` are flat `index.*` keys.
+    """A simulated index. `settings` uses flat `index.*` keys.
 
-    `leases_renewed_s`: until then, the retention leases of its copies ignore the newest documents. `used`: clients
-    write to it. They do not know an index that someone has just created.
+    `leases_renewed_s`: the time until which its retention leases do not cover the newest documents.
+    `used`: whether clients write to it. They do not write to an index that was just created.
     """
 
     name: str
@@ -242,7 +250,7 @@ class SimIndex:
     rolled_over_ms: int | None = None
 
     def build_copies(self, shard: int, reason: str | None = None) -> list[Copy]:
-        """Return the unassigned copies of a shard, the primary first."""
+        """Build the unassigned copies of a shard, with the primary first."""
         numbers = range(self.replicas + 1)
         return [Copy(self.name, shard, number == 0, CopyState.UNASSIGNED, None, reason=reason) for number in numbers]
 
@@ -257,9 +265,9 @@ class SimIndex:
 
 @dataclass(slots=True)
 class Metadata:
-    """The part of the cluster's state that a master writes to its disk. A later one has a higher `number`.
+    """The part of the cluster state that a master persists to disk. Newer states have a higher `number`.
 
-    `snapshots`: the names that it expects in the repository.
+    `snapshots`: the snapshot names that the cluster expects in the repository.
     """
 
     number: int
@@ -273,7 +281,7 @@ class Metadata:
 
 @dataclass(slots=True)
 class SavedIndex:
-    """An index in a snapshot, with the documents of each shard. `complete`: no shard is missing."""
+    """An index in a snapshot, with each shard's document count. `complete` is False if a shard is missing."""
 
     index: SimIndex
     documents: list[int]
@@ -282,7 +290,7 @@ class SavedIndex:
 
 @dataclass(slots=True)
 class Restoring:
-    """An index that comes from a snapshot. Its bytes are copied from `from_s` to `until_s`."""
+    """The restore of one index from a snapshot. Its data is copied between `from_s` and `until_s`."""
 
     snapshot: str
     documents: list[int]
@@ -293,9 +301,10 @@ class Restoring:
 
 @dataclass(slots=True)
 class Reindex:
-    """A `_reindex`. `copied` documents were in the new index at `since_s`. It ends when its node leaves the cluster.
+    """A simulated `_reindex` task, which is lost if its node leaves the cluster.
 
-    `number`: of the event that completes it, because a change of speed schedules another one.
+    `copied`: the number of documents in the new index at `since_s`.
+    `number`: identifies the current completion event, because rethrottling schedules a new one.
     """
 
     old: str
@@ -312,10 +321,10 @@ class Reindex:
 
 @dataclass(slots=True, eq=False)
 class Move:
-    """A running recovery. `target` builds `copy` from `source`, the node of the primary.
+    """A shard recovery in progress, from the primary's node (`source`) to `target`.
 
-    `replay`: the target already has the data, and receives only the operations that it missed. `known_s`: when, in the
-    cluster's time, both source and target have received the cluster state with this recovery.
+    `replay`: the target already has the data, and receives only the missing operations.
+    `known_s`: the simulated time at which both nodes have received the cluster state with this recovery.
     """
 
     copy: Copy
@@ -331,9 +340,9 @@ class Move:
 
 @dataclass(slots=True, eq=False)
 class Flow:
-    """Bytes per second of each recovery, since the last recovery began or ended.
+    """The rate of each recovery in bytes per second, since a recovery last started or finished.
 
-    The key is the move itself, because another object can get the `id` of a cancelled move.
+    The key is the recovery object itself, because the `id` of a canceled one can be reused.
     """
 
     since_s: float
@@ -342,7 +351,7 @@ class Flow:
 
 @dataclass(frozen=True, slots=True)
 class Due:
-    """A scheduled event as data, so that it can be stored: its name and its arguments."""
+    """A scheduled event in serializable form: its name and arguments."""
 
     name: str
     arguments: tuple[str | int, ...]

@@ -1,4 +1,4 @@
-"""How a simulated cluster copies the documents of one index into another."""
+"""Simulated reindexing of documents from one index into another."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from shardlift.simulator.parts import Reindex
 from shardlift.simulator.state import ClusterState
 
 _MOST_PER_S = 50_000
-_DOCUMENT_BYTES = 1024  # of the data with which a cluster begins
+_DOCUMENT_BYTES = 1024  # The document size in a cluster's initial data.
 _NOT_FOUND = 404
 
 
 def count(cluster: ClusterState, name: str) -> int:
-    """Return the documents of an index: those that clients wrote, and those with which it began."""
+    """Return the number of documents in an index, including both initial data and client writes."""
     index = cluster.indices.get(name)
     if index is None:
         raise EngineError(f"index_not_found_exception: no such index [{name}]", status=_NOT_FOUND)
@@ -23,7 +23,7 @@ def count(cluster: ClusterState, name: str) -> int:
 
 
 def begin(cluster: ClusterState, old: str, new: str, per_second: int) -> str:
-    """Start to copy. Return the id of the task, which runs on the elected master."""
+    """Start a reindex task on the elected master, and return the task ID."""
     node = cluster.elected or ""
     task = f"{cluster.nodes[node].node_id}:{cluster.new_number()}"
     cluster.reindexing[task] = Reindex(old, new, node, count(cluster, old), per_second, cluster.now_s)
@@ -40,7 +40,7 @@ def rethrottle(cluster: ClusterState, task: str, per_second: int) -> None:
 
 
 def copied(cluster: ClusterState, running: Reindex) -> float:
-    """Return how many documents are in the new index now."""
+    """Return the number of documents that a reindex task has copied so far."""
     if not running.running:
         return running.copied
     more = (cluster.now_s - running.since_s) * min(running.per_second, _MOST_PER_S)
@@ -57,7 +57,7 @@ def _schedule(cluster: ClusterState, task: str) -> None:
 def _ended(cluster: ClusterState, task: str, number: int) -> str:
     running = cluster.reindexing.get(task)
     if running is None or running.number != number or not running.running:
-        return ""  # cancelled, or its speed has changed
+        return ""  # The task was canceled or rethrottled.
     running.running = False
     if not cluster.nodes[running.node].up:
         del cluster.reindexing[task]
@@ -81,5 +81,5 @@ def _ended(cluster: ClusterState, task: str, number: int) -> str:
     return f"{running.new} has the documents of {running.old}"
 
 
-# Files contain these names, so they must not change.
+# These names are stored in simulation files and must not change.
 EVENTS: dict[str, Callable[..., str]] = {"reindexed": _ended}

@@ -1,4 +1,4 @@
-"""The calls of `engine.protocol.Restores` on a simulated cluster."""
+"""The simulated implementation of `engine.protocol.Restores`."""
 
 from __future__ import annotations
 
@@ -17,7 +17,10 @@ _REFUSED = 400
 
 
 class SimRestores:
-    """`call` wraps each call. `others`: the clusters whose repositories this one can read, by their names for these."""
+    """The snapshot restore API of a simulated cluster. `call` wraps each request.
+
+    `others` returns the clusters whose repositories this one can read, by repository name.
+    """
 
     def __init__(self, call: Calling, others: Callable[[], Mapping[str, World]] = dict) -> None:
         self._call = call
@@ -51,7 +54,7 @@ class SimRestores:
             return restores.seen(world)
 
     async def lacking(self, engine: EngineKind) -> tuple[str, ...]:
-        """A simulated cluster has no logins."""
+        """Return no missing privileges, because simulated clusters have no authentication."""
         del engine
         return ()
 

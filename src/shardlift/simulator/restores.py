@@ -1,4 +1,4 @@
-"""Restores into a simulated cluster. All primaries of an index start together, once its bytes are copied."""
+"""Simulated snapshot restores. All primaries of an index start together, once its data is copied."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from shardlift.simulator import movement
 from shardlift.simulator.parts import MIB, Restoring, SavedIndex, Shard
 from shardlift.simulator.state import ClusterState
 
-_BYTES_PER_S = 40 * MIB  # of each data node, the engines' default
+_BYTES_PER_S = 40 * MIB  # The engines' default, per data node.
 _LEAST_S = 1.0
 _REFUSED = 400
 _WAITS = "NEW_INDEX_RESTORED"
@@ -40,7 +40,7 @@ def names(cluster: ClusterState) -> dict[str, NameKind]:
 def begin(
     cluster: ClusterState, order: RestoreOrder, saved: Mapping[str, SavedIndex], delete: Callable[[str], None]
 ) -> None:
-    """Create all indices of the order, or none. They are copied one after the other, and replace closed ones."""
+    """Create all requested indices, or none of them. They are restored sequentially and replace closed indices."""
     renaming, taken = Renaming.of_java(order.pattern, order.replacement), names(cluster)
     new = {renaming.apply(name): deepcopy(saved[name]) for name in order.names}
     replaced = {
@@ -83,10 +83,10 @@ def seen(cluster: ClusterState) -> RestoresSeen:
 
 
 def _ended(cluster: ClusterState, name: str) -> str:
-    """A primary that no node may take now has failed for good."""
+    """Start the primaries of a restored index. A primary that cannot be allocated now fails permanently."""
     one = cluster.restores.get(name)
     if one is None or name not in cluster.indices or one.until_s > cluster.now_s + 1e-6:
-        return ""  # someone deleted the index
+        return ""  # The index was deleted.
     one.until_s = min(one.until_s, cluster.now_s)
     for shard, documents in enumerate(one.documents):
         for copy in (copy for copy in cluster.group((name, shard)) if copy.primary):
@@ -96,5 +96,5 @@ def _ended(cluster: ClusterState, name: str) -> str:
     return f"the restore of {name} has ended"
 
 
-# Files contain these names, so they must not change.
+# These names are stored in simulation files and must not change.
 EVENTS: dict[str, Callable[..., str]] = {"restore_ended": _ended}

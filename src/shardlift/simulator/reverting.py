@@ -1,6 +1,6 @@
 """Simulated hosts that can revert a failed node, as SSH hosts do.
 
-The emulator keeps the plain driver: like CSS, it leaves a failed node down until a retry.
+The emulator uses the basic driver instead: like CSS, it leaves a failed node down until a retry.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ _STOP_TIMEOUT_S = 10.0
 
 
 class RevertingDriver(SimDriver, Revertible):
-    """`images`: the releases that the hosts can install."""
+    """A simulated driver that can revert a node to its old version, if that is among `images`."""
 
     def __init__(self, world: World, images: tuple[Image, ...], interceptor: Interceptor | None = None) -> None:
         super().__init__(world, interceptor)

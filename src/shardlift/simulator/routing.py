@@ -1,7 +1,7 @@
-"""The routing table of a simulated cluster: finds copies by shard, node and state without a search through all.
+"""The routing table of a simulated cluster, indexed by shard, node and state.
 
-Most events touch a few of many thousand copies. Each lookup returns copies in the order of the table, so that runs are
-repeatable.
+The indexes avoid full scans, because most events touch only a few of thousands of shard copies. Lookups return copies
+in table order, so that runs are reproducible.
 """
 
 from __future__ import annotations
@@ -16,16 +16,17 @@ from shardlift.simulator.parts import Copy, Group, SimIndex
 
 @dataclass(frozen=True, slots=True)
 class Tally:
-    """How many copies are on a node or move to it, and their bytes."""
+    """The number and total size of the shard copies that are on a node or relocating to it."""
 
     copies: int
     bytes: int
 
 
 class Routing:
-    """Change copies only through `put` and `promote`, or the lookups are wrong.
+    """An indexed table of shard copies.
 
-    After you add, remove or resize copies, call `index`.
+    To keep the indexes consistent, modify copies only through `put` and `promote`, and call `Routing.index` after
+    adding, removing or resizing copies.
     """
 
     def __init__(self, copies: Sequence[Copy]) -> None:
@@ -52,7 +53,7 @@ class Routing:
         *,
         reason: str | None = None,
     ) -> None:
-        """Change the entry of a copy. `reason`: why it is on no node."""
+        """Update the state and location of a shard copy. `reason` explains why it is unassigned."""
         self._leave(copy)
         copy.state, copy.node, copy.target, copy.reason = state, node, target, reason
         self._forget(copy)
@@ -64,7 +65,7 @@ class Routing:
         self._forget(chosen)
         self._forget(lost)
 
-    # lookups
+    # Lookups
 
     def group(self, group: Group) -> list[Copy]:
         return self._groups.get(group, [])
@@ -73,7 +74,7 @@ class Routing:
         return _in_order(copy for copy in self._placed.get(name, ()) if copy.node == name)
 
     def placed(self, name: str) -> Collection[Copy]:
-        """Return the copies that are on the node or move to it, in no order."""
+        """Return the shard copies that are on the node or relocating to it, in arbitrary order."""
         return self._placed.get(name, {}).keys()
 
     def unassigned(self) -> list[Copy]:
@@ -83,7 +84,7 @@ class Routing:
         return self._counts[state]
 
     def tally(self, name: str, indices: Mapping[str, SimIndex]) -> Tally:
-        """Return number and size of the copies in `placed`."""
+        """Return the number and total size of the shard copies that are on the node or relocating to it."""
         found = self._tallies.get(name)
         if found is None:
             placed = self.placed(name)
@@ -93,14 +94,14 @@ class Routing:
     def observed(
         self, copies: Sequence[Copy], indices: Mapping[str, SimIndex], *, sizes: bool
     ) -> tuple[ShardCopy, ...]:
-        """Return the table as the engine's API shows it. `copies`: the same as in the last call of `index`."""
+        """Return the routing table as the engine's API reports it. `copies` must be the list that was last indexed."""
         found = self._observed.get(sizes)
         if found is None:
             show = _with_size if sizes else _without_size
             found = self._observed[sizes] = tuple([show(copy, indices) for copy in copies])
         return found
 
-    # the indices
+    # Index maintenance
 
     def _enter(self, copy: Copy) -> None:
         self._counts[copy.state] += 1

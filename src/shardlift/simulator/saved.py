@@ -1,4 +1,4 @@
-"""Converts a world to a JSON document, and back. `restore` keeps the same `SimNode` objects."""
+"""JSON serialization of a simulated cluster. Deserialization updates existing `SimNode` objects in place."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ Document = dict[str, Any]
 
 @dataclass(slots=True)
 class _Host:
-    """The fields of a node that are stored apart, because earlier versions refuse a node with unknown fields."""
+    """Node fields that are stored separately, because earlier releases reject nodes with unknown fields."""
 
     folder: Folder = field(default_factory=Folder)
     kept: dict[str, KeptFiles] = field(default_factory=dict)
@@ -65,7 +65,7 @@ def _saved_indices() -> TypeAdapter[dict[str, dict[str, SavedIndex]]]:
 
 
 def trim(world: World) -> None:
-    """Remove old entries, so that a world stays small for years."""
+    """Drop old effects, recoveries and log lines, so that a long-running simulation stays small."""
     del world.effects[:-_EFFECTS_MAX]
     del world.recovered[:-_RECOVERED_MAX]
     for node in world.nodes.values():
@@ -73,7 +73,7 @@ def trim(world: World) -> None:
 
 
 def to_document(world: World) -> Document:
-    """Return the world as JSON-ready data. Raises TypeError if an event without a name is due."""
+    """Return the simulation as JSON-serializable data. Raises TypeError if an unnamed event is scheduled."""
     positions = {id(copy): at for at, copy in enumerate(world.copies)}
     hosts = {name: _Host(*(getattr(node, one) for one in _APART)) for name, node in world.nodes.items()}
     return {
@@ -116,7 +116,7 @@ def to_document(world: World) -> Document:
 
 
 def restore(world: World, document: Mapping[str, Any]) -> None:
-    """Load the document into the world. Raises DriverError if it is damaged or of another version."""
+    """Load serialized state into a simulation. Raises DriverError if it is corrupt or has an unsupported format."""
     if document.get("format") not in {1, FORMAT}:
         raise DriverError(
             f"the simulated cluster has format {document.get('format')!r}, but this version reads {FORMAT}",
@@ -141,7 +141,7 @@ def _restore(world: World, document: Mapping[str, Any]) -> None:
     world.jobs, world.upgrade_modes = set(document.get("jobs", ())), set(document.get("upgrade_modes", ()))
     world.effects = [(what, where) for what, where in document["effects"]]
     world.snapshotting = frozenset((index, shard) for index, shard in document["snapshotting"])
-    # Files of older versions have no snapshots, and no reindexing.
+    # Files from earlier releases have no snapshots or reindex tasks.
     world.snapshots = {one.name: one for one in _SNAPSHOTS.validate_python(document.get("snapshots", ()))}
     world.repository_location = document.get("repository_location", "snapshots")
     world.archives = dict(document.get("archives", {}))
@@ -164,7 +164,7 @@ def _restore(world: World, document: Mapping[str, Any]) -> None:
         (index, shard): Shard(acknowledged, set(in_sync)) for index, shard, acknowledged, in_sync in document["shards"]
     }
     world.index_groups()
-    # Format 1 has other names: `at` and `group` for the copy of a move, and `release` for the version of a node.
+    # Format 1 uses different keys: `at` and `group` for a recovery's shard copy, and `release` for a node's version.
     world.moves = [_restored_move(one, world.copies[one.pop("at", one.get("copy"))]) for one in document["moves"]]
     world.recovered = [_restored_move(one, _gone(*one.pop("group", one.get("copy")))) for one in document["recovered"]]
     world.flow = None if document["rates"] is None else _restored_flow(document["rates"], world.moves)
@@ -173,7 +173,7 @@ def _restore(world: World, document: Mapping[str, Any]) -> None:
 
 
 def _plain(part: SimNode | SimIndex | Copy | Move) -> Document:
-    """Return the fields of a part, with lists instead of sets."""
+    """Return a dataclass's fields as a dict, converting sets to sorted lists."""
     found = {one.name: getattr(part, one.name) for one in fields(part) if one.init}
     return {name: sorted(value) if isinstance(value, (set, frozenset)) else value for name, value in found.items()}
 
@@ -185,7 +185,7 @@ def _rates(world: World) -> Document | None:
 
 
 def _restored_flow(document: Document, moves: list[Move]) -> Flow:
-    """A rate is None if the recovery had not sent anything yet."""
+    """Rebuild the transfer rates. A stored rate of None means that the recovery had not sent any data yet."""
     rates = zip(moves, document["rates"], strict=True)
     return Flow(document["since_s"], {move: rate for move, rate in rates if rate is not None})
 
@@ -241,5 +241,5 @@ def _restored_move(document: Document, copy: Copy) -> Move:
 
 
 def _gone(index: str, shard: int) -> Copy:
-    """Return a placeholder for the copy of a finished recovery. Only its shard is known."""
+    """Return a placeholder shard copy for a finished recovery, of which only the index and shard are stored."""
     return Copy(index, shard, primary=False, state=CopyState.STARTED, node=None)

@@ -17,11 +17,14 @@ _UNITS = {"kb": 1024, "mb": MIB, "gb": 1024 * MIB}
 _KINDS = ("require", "include", "exclude")
 
 Filters = tuple[tuple[str, Mapping[str, str]], ...]
-"""For each kind of filter that is set, in their order: `kind.attribute` to values, joined by commas."""
+"""The active allocation filters, ordered by kind. Each maps `kind.attribute` to comma-separated values."""
 
 
 class InForce:
-    """Transient settings, then persistent ones, then the nodes' file. Parsed once, because deciders read them often."""
+    """The effective cluster settings: transient overrides persistent, which overrides the configuration file.
+
+    Parsed values are cached, because the deciders read them often.
+    """
 
     def __init__(
         self, configured: Mapping[str, str], persistent: Mapping[str, str], transient: Mapping[str, str]
@@ -30,11 +33,11 @@ class InForce:
         self._values = {**configured, **persistent, **transient}
 
     def holds(self, *layers: Mapping[str, str]) -> bool:
-        """Whether the settings are still the same."""
+        """Return whether the given settings are the ones that this object was built from."""
         return self._layers == layers
 
     def value(self, key: str) -> str:
-        """Empty for a key that is not set."""
+        """Return the value of a setting, or an empty string if it is not set."""
         return self._values.get(key, "")
 
     @cached_property
@@ -44,7 +47,7 @@ class InForce:
 
     @cached_property
     def copies_step(self) -> int:
-        """The number of which the copies of a new index must be a multiple (OpenSearch's AwarenessReplicaBalance)."""
+        """The number that a new index's copy count must be a multiple of (OpenSearch's AwarenessReplicaBalance)."""
         return max([1, *map(len, self.awareness.values())]) if self.value(BALANCE) == "true" else 1
 
     @cached_property
@@ -53,7 +56,7 @@ class InForce:
 
     @cached_property
     def recovery_limits(self) -> tuple[int, int]:
-        """How many incoming and outgoing recoveries a node runs at once."""
+        """The maximum numbers of concurrent incoming and outgoing recoveries per node."""
         both = self.value(f"{_ALLOCATION}node_concurrent_recoveries") or str(_RECOVERIES)
         return (
             int(self.value(f"{_ALLOCATION}node_concurrent_incoming_recoveries") or both),
@@ -62,7 +65,7 @@ class InForce:
 
     @cached_property
     def recovery_rate(self) -> float:
-        """Bytes per second that a node sends or receives."""
+        """The recovery bandwidth per node, in bytes per second."""
         text = self.value("indices.recovery.max_bytes_per_sec").lower()
         if text[-2:] in _UNITS:
             return float(text[:-2]) * _UNITS[text[-2:]]
@@ -93,7 +96,7 @@ def own_filters(index: SimIndex) -> Filters:
 
 
 def filters_of(settings: Mapping[str, str], prefix: str) -> Filters:
-    """Return the filters under a prefix that have a value, in the order of the settings."""
+    """Return the non-empty allocation filters under a settings prefix, preserving their order."""
     keys = [key for key, value in settings.items() if value and key.startswith(prefix)]
     found = []
     for kind in _KINDS if keys else ():

@@ -1,4 +1,4 @@
-"""Snapshots of a simulated cluster: how long they run, and which indices they contain."""
+"""Simulated snapshots: their duration and contents."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from shardlift.simulator.parts import MIB, SavedIndex, SimIndex
 from shardlift.simulator.state import ClusterState
 
 REPOSITORY = RepositorySeen(backups.REPOSITORY)
-_BYTES_PER_S = 40 * MIB  # of each data node, the engines' default
+_BYTES_PER_S = 40 * MIB  # The engines' default, per data node.
 _LEAST_S = 1.0
 _FORBIDDEN = 403
 _NOT_FOUND = 404
@@ -25,7 +25,7 @@ _CONCURRENT = 503
 
 
 def begin(cluster: ClusterState, name: str, indices: str, *, may_be_empty: bool = False) -> None:
-    """Start a snapshot. It does not copy again what an earlier snapshot contains."""
+    """Start an incremental snapshot, which skips data that an earlier snapshot contains."""
     if cluster.snapshotting:
         raise EngineError(f"a snapshot is already running: {name}", status=_CONCURRENT)
     begun_ms = cluster.wall_ms(cluster.now_s)
@@ -48,12 +48,12 @@ def begin(cluster: ClusterState, name: str, indices: str, *, may_be_empty: bool 
     cluster.snapshotting = frozenset(group for group in cluster.shards if group[0] in names)
     data_nodes = sum(node.up and node.holds_data for node in cluster.nodes.values())
     seconds = max(seconds / max(data_nodes, 1), _LEAST_S)
-    # Each process runs the scheduled event itself. They show the same end because its wall time is chosen now.
+    # Fix the wall-clock end time now, so that every process that runs this event reports the same one.
     cluster.later(seconds, "snapshot_ended", name, begun_ms + int(seconds * 1000 / cluster.speed))
 
 
 def delete(cluster: ClusterState, name: str) -> None:
-    """Delete a snapshot, also while it runs. As in Elasticsearch, also if an index is mounted from it."""
+    """Delete a snapshot, even if it is running or, as in Elasticsearch, an index is mounted from it."""
     gone = cluster.snapshots.pop(name, None)
     cluster.saved_indices.pop(name, None)
     if gone is not None and gone.state is SnapshotState.RUNNING:
@@ -83,7 +83,7 @@ def archives(cluster: ClusterState) -> tuple[RepositorySeen, ...]:
 
 
 def stored(cluster: ClusterState, repository: str) -> dict[str, SnapshotSeen]:
-    """Return the snapshots of a read-only repository. Every other name means the writable one."""
+    """Return a repository's snapshots by name. An unknown repository name refers to the writable repository."""
     archived = cluster.archived.get(cluster.archives.get(repository, ""))
     return cluster.snapshots if archived is None else {one.name: one for one in archived}
 
@@ -91,7 +91,7 @@ def stored(cluster: ClusterState, repository: str) -> dict[str, SnapshotSeen]:
 def observed(
     cluster: ClusterState, seen: Observation, abandoned: tuple[AbandonedHistory, ...], verifications: Verifications
 ) -> Observation:
-    """Return the observation with the backup of each index."""
+    """Return the observation with the backup status of each index added."""
     location, found = cluster.repository_location, cluster.snapshots.values()
     own = replace(
         REPOSITORY,
@@ -103,7 +103,7 @@ def observed(
 
 
 def verify(cluster: ClusterState) -> str:
-    """Return why verification fails, or an empty string. A single node always sees its own files."""
+    """Return why repository verification fails, or an empty string. A single-node cluster always passes."""
     if not cluster.may_verify:
         raise EngineError("the account lacks the privilege cluster:admin/repository/verify", status=_FORBIDDEN)
     others = [node.name for node in cluster.nodes.values() if node.up and node.name != cluster.elected]
@@ -113,7 +113,7 @@ def verify(cluster: ClusterState) -> str:
 
 
 def listed(cluster: ClusterState, repository: str, detailed: Collection[str] | None) -> tuple[SnapshotSeen, ...]:
-    """Return the snapshots. As in the engines, they have times and shards only on request."""
+    """List a repository's snapshots. As in the engines, timestamps and shard counts are included only on request."""
     return tuple(
         one
         if detailed is None or name in detailed
@@ -127,7 +127,7 @@ def _snapshotted(cluster: ClusterState) -> set[str]:
 
 
 def _matching(cluster: ClusterState, indices: str) -> list[SimIndex]:
-    """Return the indices that match names and patterns. As in the engines, a name without an index is an error."""
+    """Return the indices that match comma-separated names and patterns. As in the engines, an unknown name fails."""
     words = indices.split(",")
     for word in words:
         if "*" not in word and word not in cluster.indices:
@@ -142,7 +142,7 @@ def _time(millis: int) -> datetime:
 def _ended(cluster: ClusterState, name: str, at_ms: int) -> str:
     running = cluster.snapshots.get(name)
     if running is None or running.state is not SnapshotState.RUNNING:
-        return ""  # someone deleted it
+        return ""  # The snapshot was deleted.
     missing = [group[0] for group in cluster.snapshotting if cluster.primary(group) is None]
     for index, saved in cluster.saved_indices.get(name, {}).items():
         saved.complete = index not in missing
@@ -154,5 +154,5 @@ def _ended(cluster: ClusterState, name: str, at_ms: int) -> str:
     return f"snapshot {name} has ended: {state}"
 
 
-# Files contain these names, so they must not change.
+# These names are stored in simulation files and must not change.
 EVENTS: dict[str, Callable[..., str]] = {"snapshot_ended": _ended}

@@ -1,6 +1,6 @@
-"""What a simulated cluster consists of at one moment, and what is due to happen in it.
+"""The current state and scheduled events of a simulated cluster.
 
-The modules above this one change it: deciders, movement, membership, folders and snapshots.
+The modules for allocation, shard movement, membership, data directories and snapshots operate on this state.
 """
 
 from __future__ import annotations
@@ -31,16 +31,19 @@ Event = Callable[[], str]
 
 
 class ClusterState:
-    """`effects` lists all changes of hosts, in order. `without_clients`: nodes that the load balancer leaves out.
+    """The mutable state of a simulated cluster.
 
-    `configured`: cluster settings in the file of every node. `zone_attribute`: the name under which nodes have their
-    zone. `attributes`: their other attributes, by node name.
-
-    `returns`: how often it has returned to an older state. `undone_writes`: acknowledged writes that it dropped then.
-    `repository_disabled`: the repository is not what that state expects, and fails until it is registered again.
-    `repository_shared`: if false, each node has its own directory. Snapshots still succeed, but verification fails.
+    `effects`: all host changes, in order.
+    `without_clients`: the nodes that are removed from the load balancer.
+    `configured`: the cluster settings in every node's configuration file.
+    `zone_attribute`: the name of the node attribute that holds the zone.
+    `attributes`: the other node attributes, by node name.
+    `returns`: the number of rollbacks to an older state.
+    `undone_writes`: the acknowledged writes that those rollbacks discarded.
+    `repository_disabled`: the repository does not match the restored state, and fails until it is registered again.
+    `repository_shared`: if False, each node has its own directory. Snapshots still succeed, but verification fails.
     `may_verify`: Shardlift's account is permitted to verify the repository.
-    `recovers_at_s`: set while the master delays the recovery of the cluster state after a full-cluster restart.
+    `recovers_at_s`: set while the master delays cluster state recovery after a full-cluster restart.
     """
 
     def __init__(self, nodes: list[SimNode], indices: list[SimIndex], copies: list[Copy], clock: Clock) -> None:
@@ -89,18 +92,18 @@ class ClusterState:
         self.routing = Routing(copies)
         self._in_force = InForce({}, {}, {})
 
-    # time
+    # Time and events
 
     def at(self, seconds: float, event: Event) -> None:
-        """Schedule an event that cannot be stored. It returns a line about what happened, or an empty one."""
+        """Schedule a callback, which cannot be serialized. It must return a log message or an empty string."""
         heapq.heappush(self.due, (self.now_s + seconds, self.new_number(), event))
 
     def later(self, seconds: float, name: str, *arguments: str | int) -> None:
-        """Schedule an event by its name, so that it can be stored."""
+        """Schedule a named, serializable event after a delay in seconds."""
         heapq.heappush(self.due, (self.now_s + seconds, self.new_number(), Due(name, arguments)))
 
     def next_event_s(self) -> float | None:
-        """Return when the next event is due. Writes of clients do not count."""
+        """Return the time of the next scheduled event, or None. Client writes are not events."""
         return self.due[0][0] if self.due else None
 
     def new_number(self) -> int:
@@ -108,27 +111,27 @@ class ClusterState:
         return self.last_number
 
     def wall_ms(self, at_s: float) -> int:
-        """Convert the cluster's time to the wall time of its nodes."""
+        """Convert simulated seconds to a wall-clock timestamp in milliseconds."""
         return int((self.clock.now().timestamp() - (self.clock.elapsed_s() - at_s) / self.speed) * 1000)
 
-    # queries
+    # Queries
 
     def group(self, group: Group) -> list[Copy]:
         return self.routing.group(group)
 
     def primary(self, group: Group) -> Copy | None:
-        """Return the primary, None if it is unassigned."""
+        """Return the shard's primary copy, or None if it is unassigned."""
         return next((copy for copy in self.group(group) if copy.primary and copy.node is not None), None)
 
     def copies_on(self, name: str) -> list[Copy]:
         return self.routing.on(name)
 
     def placed_on(self, name: str) -> Collection[Copy]:
-        """Return the copies that are on the node or move to it."""
+        """Return the shard copies that are on the node or relocating to it."""
         return self.routing.placed(name)
 
     def tallied(self, name: str) -> Tally:
-        """Return number and size of the copies in `placed_on`."""
+        """Return the number and total size of the shard copies that are on the node or relocating to it."""
         return self.routing.tally(name, self.indices)
 
     def used_bytes(self, node: SimNode) -> int:
@@ -138,31 +141,31 @@ class ClusterState:
         return self.transient.get(key, self.persistent.get(key, self.configured.get(key, "")))
 
     def attribute(self, node: SimNode, name: str) -> str | None:
-        """Return the value of `node.attr.<name>`, None if the node has none."""
+        """Return the value of `node.attr.<name>`, or None if it is not set."""
         return node.zone if name == self.zone_attribute else self.attributes.get(node.name, {}).get(name)
 
     @property
     def in_force(self) -> InForce:
-        """Return the settings that apply. They are parsed again only after a change."""
+        """The effective cluster settings, cached until a setting changes."""
         if not self._in_force.holds(self.configured, self.persistent, self.transient):
             self._in_force = InForce(self.configured, self.persistent, self.transient)
         return self._in_force
 
     def quorum_without(self, names: Collection[str]) -> bool:
-        """Whether the other working nodes have a majority in the voting configuration."""
+        """Return whether the active members have a voting majority without the given nodes."""
         return self._majority({node.node_id for node in self.nodes.values() if node.working and node.name not in names})
 
     def quorum_awake(self) -> bool:
-        """Whether all nodes that answer have a majority. Nodes outside the cluster count, because they vote too."""
+        """Return whether the responsive nodes have a voting majority, including those that have not joined yet."""
         return self._majority({node.node_id for node in self.nodes.values() if node.awake})
 
     def _majority(self, ids: Collection[str]) -> bool:
         return 2 * len({*ids} & {*self.voters}) > len(self.voters)
 
     def lost(self, *, without: str | None = None) -> dict[Group, int]:
-        """Return, by shard, how many acknowledged operations are on no disk any more.
+        """Return the number of acknowledged operations that no longer exist on any disk, by shard.
 
-        Data that was set aside still counts, except that of the node `without`.
+        Data that was set aside counts as existing, except on the node `without`.
         """
         best: dict[Group, int] = {}
         for copy in self.copies:
@@ -176,14 +179,14 @@ class ClusterState:
         missing = {group: shard.acknowledged - best.get(group, 0) for group, shard in self.shards.items()}
         return {group: count for group, count in missing.items() if count > 0}
 
-    # changing
+    # Updates
 
     def index_groups(self) -> None:
-        """Call this after you add, remove or resize copies."""
+        """Rebuild the routing table's indexes. Required after adding, removing or resizing shard copies."""
         self.routing.index(self.copies)
 
     def keep(self, node: SimNode) -> None:
-        """Store the copies of a node on its disk, because it stops serving them."""
+        """Save a node's shard copies to its disk when it stops serving them."""
         replaying = [move.copy for move in self.moves if move.replay and move.target == node.name]
         for copy in self.copies_on(node.name):
             if copy.serving or copy in replaying:

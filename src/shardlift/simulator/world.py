@@ -1,8 +1,8 @@
-"""One simulated cluster: its state, its events, its clients, and the actions of its operators.
+"""The simulation of one cluster: its state, events, client writes and operator actions.
 
-Nothing runs in the background. Each call first lets all due events happen (`advance`), in order, each at its own time.
-So a world works with any clock, and two runs with the same calls at the same times are identical. docs/simulator.md
-lists what the simulator models, and from which sources.
+Nothing runs in the background. Each call first runs all due events (`advance`) in order, each at its scheduled time.
+The simulation therefore works with any clock, and is deterministic given the same calls at the same times.
+docs/simulator.md lists what is modeled, and the sources.
 """
 
 from __future__ import annotations
@@ -31,28 +31,28 @@ _EVENTS: dict[str, Callable[..., str]] = {
 
 
 class Storage:
-    """Where a world is stored between two calls. This base class writes nothing: the world ends with its process."""
+    """The storage of a simulation between calls. This base class persists nothing."""
 
     def refresh(self) -> None:
-        """Load the changes that another process has stored since."""
+        """Load any changes that other processes have saved."""
 
     def exclusive(self) -> AbstractContextManager[None]:
-        """Keep other processes from changing the world, and store the world at the end, also after an error."""
+        """Return a context manager that locks out other processes and saves the state on exit, even after an error."""
         return nullcontext()
 
 
 class World(ClusterState):
-    """`on_event` receives each event in a few words."""
+    """An event-driven simulation of one cluster. `on_event` receives a short description of each event."""
 
     def __init__(self, nodes: list[SimNode], indices: list[SimIndex], copies: list[Copy], clock: Clock) -> None:
         super().__init__(nodes, indices, copies, clock)
         self.on_event: Callable[[str], None] = lambda _line: None
         self.storage = Storage()
 
-    # time
+    # Time and events
 
     def advance(self) -> None:
-        """Let all events happen that are due."""
+        """Run all scheduled events that are due."""
         self.storage.refresh()
         until_s = self.clock.elapsed_s()
         while self.due and self.due[0][0] <= until_s:
@@ -66,22 +66,22 @@ class World(ClusterState):
         self.now_s = max(self.now_s, until_s)
 
     def changing(self) -> AbstractContextManager[None]:
-        """Wrap a change from outside: other processes wait, and the world is stored at the end.
+        """Return a context manager for an external change, which locks the simulation and saves it on exit.
 
-        The body must not await. Scheduled events need no wrapper: they happen again when a process loads the world.
+        The body must not await. Scheduled events need no lock, because each process replays them after loading.
         """
         return self.storage.exclusive()
 
     @staticmethod
     def named(name: str, arguments: Sequence[str | int]) -> Due:
-        """Return a stored event. Raises KeyError for an unknown name."""
-        _EVENTS[name]  # refuse the file of another version now, not when the event is due
+        """Build an event from its stored name and arguments. Raises KeyError for an unknown name."""
+        _EVENTS[name]  # Reject an incompatible file now, not when the event is due.
         return Due(name, tuple(arguments))
 
-    # clients
+    # Client writes
 
     def write_every(self, seconds: float) -> None:
-        """Let clients write one document to each shard every so many seconds. 0 ends it."""
+        """Set the interval in seconds at which clients write a document to each shard. Use 0 to stop writing."""
         self.write_every_s, self.next_write_s = seconds, self.now_s + seconds
 
     def write(self) -> None:
@@ -94,18 +94,18 @@ class World(ClusterState):
             others = [copy for copy in self.group(group) if copy.serving and not copy.primary]
             holders = [] if primary is None else [primary, *others]
             if blocked or primary is None or not all(self.nodes[copy.node or ""].working for copy in holders):
-                # The others have not noticed yet that a node hangs or died: the write waits, and times out.
+                # The cluster has not yet detected a hung or dead node, so the write times out.
                 self.failed_writes += 1
                 continue
             for copy in holders:
                 copy.documents = primary.documents + 1 if copy is not primary else copy.documents
             primary.documents += 1
             self.nodes[primary.node or ""].writes += 1
-            shard.acknowledged = max(shard.acknowledged + 1, primary.documents)  # a new write hides no lost one
+            shard.acknowledged = max(shard.acknowledged + 1, primary.documents)  # New writes must not mask lost ones.
             shard.in_sync = {copy.aid for copy in holders}
 
     def _blocked(self) -> bool:
-        """Whether no master can be elected. Through an election, a request only waits."""
+        """Return whether there is no master and none can be elected. During an election, requests only wait."""
         return self.elected is None and not self.quorum_without(())
 
     def _writes_until(self, until_s: float) -> None:
@@ -113,10 +113,10 @@ class World(ClusterState):
             self.write()
             self.next_write_s += self.write_every_s
 
-    # actions of operators
+    # Operator actions
 
     def put_cluster_setting(self, layer: str, key: str, value: str | None) -> None:
-        """As `PUT _cluster/settings`. None deletes the setting. Raises EngineError with status 400."""
+        """Simulate `PUT _cluster/settings`. A value of None deletes the setting. Raises EngineError (400)."""
         self.advance()
         if value is not None and not key.startswith(_KNOWN):
             raise EngineError(f"PUT /_cluster/settings: unknown setting [{key}]", status=_BAD_REQUEST)
@@ -132,7 +132,7 @@ class World(ClusterState):
         self.changed()
 
     def create_index(self, spec: IndexSpec) -> None:
-        """As `PUT {index}`. Raises EngineError with status 400, or 503 without a master."""
+        """Simulate `PUT {index}`. Raises EngineError with status 400, or 503 if there is no master."""
         self.advance()
         if self._blocked():
             raise EngineError("no elected master", status=_NO_MASTER)
@@ -156,7 +156,7 @@ class World(ClusterState):
             raise EngineError(f"validation_exception: {reason}", status=_BAD_REQUEST)
 
     def put_index_setting(self, name: str, key: str, value: str | None) -> None:
-        """As `PUT {index}/_settings`. None deletes the setting."""
+        """Simulate `PUT {index}/_settings`. A value of None deletes the setting."""
         self.advance()
         index = self.indices[name]
         if key == "index.number_of_replicas":
@@ -183,7 +183,7 @@ class World(ClusterState):
         self.changed()
 
     def start_snapshot(self) -> None:
-        """Snapshot all primaries."""
+        """Mark all primary shards as being snapshotted."""
         self.advance()
         self.snapshotting = frozenset(self.shards)
 
@@ -205,14 +205,14 @@ class World(ClusterState):
         self.changed()
 
     def repair(self) -> None:
-        """Free all disks, and let all nodes start again, as a person does after a failure."""
+        """Free disk space and clear all host and startup failures, as an operator would after an incident."""
         self.advance()
         for node in self.nodes.values():
             node.starts, node.fails_with, node.reachable = True, "", True
             node.filler_bytes = min(node.filler_bytes, node.disk_bytes // 5)
         self.changed()
 
-    # processes
+    # Processes
 
     def start(self, node: SimNode) -> None:
         """Start the engine's process. The node joins after `boot_s`."""
@@ -220,13 +220,13 @@ class World(ClusterState):
         membership.begin(self, node)
 
     def stop(self, node: SimNode) -> None:
-        """End the process as SIGTERM does: the other nodes notice at once."""
+        """Stop a node gracefully, as SIGTERM does. The other nodes detect this immediately."""
         self.advance()
         membership.end(self, node)
         membership.leave(self, node)
 
     def kill_node(self, name: str) -> None:
-        """End the process as SIGKILL does: the other nodes notice a little later."""
+        """Kill a node, as SIGKILL does. The other nodes detect this after a short delay."""
         self.advance()
         node = self.nodes[name]
         if node.pid is None:
@@ -235,7 +235,7 @@ class World(ClusterState):
         membership.notice(self, node)
 
     def kill_host(self, name: str) -> None:
-        """Cut the power of a host. It does not answer until `repair`, and its node does not start by itself."""
+        """Simulate a power failure. The host is unreachable until `repair`, and its node does not restart by itself."""
         self.advance()
         self.nodes[name].reachable = False
         if self.nodes[name].pid is not None:
@@ -253,8 +253,8 @@ class World(ClusterState):
         self.advance()
         membership.wake(self, self.nodes[name])
 
-    # allocation
+    # Allocation
 
     def changed(self) -> None:
-        """Call this after a change on which allocation depends."""
+        """Rerun shard allocation. Required after any change that affects it."""
         movement.reroute(self)

@@ -1,4 +1,4 @@
-"""Reads `AbandonedHistory` from the task records of rollbacks, including those of earlier releases.
+"""Reconstruction of `AbandonedHistory` from rollback tasks, including those of earlier releases.
 
 Repository findings are stored in the evidence of a rollback's first sub-step. They are discarded if it runs again.
 """
@@ -37,7 +37,7 @@ async def read_histories(connection: AsyncConnection, cluster_id: str) -> tuple[
 
 
 async def upgraded_at(connection: AsyncConnection, upgrade_id: str) -> datetime:
-    """Return a time before the new version first started. An earlier release may have pruned the upgrade task."""
+    """Return a lower bound for when the new version first started, even if an earlier release pruned the task."""
     changed = await _first_change(connection, upgrade_id)
     created = changed or await connection.scalar(select(task.c.created_at).where(task.c.id == upgrade_id))
     return created or datetime.min.replace(tzinfo=UTC)

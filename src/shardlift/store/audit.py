@@ -1,4 +1,4 @@
-"""The rows of the audit log. Nobody changes them, and only their age and number remove them."""
+"""Storage of the audit log. Records are immutable, and are deleted only by age and count limits."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ from shardlift.store.codec import from_row
 from shardlift.store.database import Database
 from shardlift.store.tables import audit, audit_chain, filter_project
 
-# To find surplus records, we must read all of them. So we do it rarely: a project can exceed its limits by a sixteenth.
-# For millions of records.
+# The verification timeout allows for millions of records. Finding surplus records takes a full scan, so pruning is
+# infrequent, and a project can exceed its limits by one sixteenth.
 _VERIFY_S = 3600.0
 _SURPLUS_SHARE = 16
 _SURPLUS_MIN = 16
 _ACCEPTED = audit.c.outcome == "accepted"
-# Each kind of record has its own limit, as a share of the setting. Otherwise a flood of requests that change nothing
-# could push out the records of accepted changes. Refused sign-ins need no key, so they get the least.
+# Each kind of record has its own limit, as a fraction of the setting. Otherwise a flood of refused requests could evict
+# the records of accepted changes. Refused sign-ins need no key, so they get the smallest share.
 _KINDS: tuple[tuple[ColumnElement[bool], int], ...] = (
     (and_(audit.c.signin.is_(False), _ACCEPTED), 1),
     (and_(audit.c.signin.is_(False), not_(_ACCEPTED)), 1),
@@ -31,10 +31,12 @@ _KINDS: tuple[tuple[ColumnElement[bool], int], ...] = (
 
 @dataclass(frozen=True, slots=True)
 class AuditRow:
-    """One record. `outcome`: accepted, refused or failed. `code`: the error code of the answer, or empty.
+    """An audit log record.
 
-    `signin`: whether it is a sign-in, or an accepted request of a read-only caller. `previous`: the digest of the
-    record before (`store.audit_chain`).
+    `outcome`: accepted, refused or failed.
+    `code`: the error code of the response, or empty.
+    `signin`: True for a sign-in, or for an accepted request from a read-only caller.
+    `previous`: the digest of the preceding record (see `store.audit_chain`).
     """
 
     id: int
@@ -55,15 +57,15 @@ class AuditRow:
     digest: str = ""
 
     def as_dict(self) -> dict[str, Any]:
-        """Return the record as it is exported, and as its digest covers it. A new field would change old digests."""
+        """Return the record in the form that is exported and hashed. Adding a field would invalidate old digests."""
         return {**asdict(self), "at": self.at.astimezone(UTC).isoformat()}
 
 
 COLUMNS = [audit.c[name] for name in AuditRow.__dataclass_fields__]
 # Rows of `audit_chain` that belong to no project.
 _LOG, _START = "", "start"
-# With the highest id of all records: someone may have inserted one with the next id. `verify` reports it, and the log
-# goes on.
+# Also select the highest record ID, in case someone inserted a record with the next ID. `verify` reports that, and
+# logging continues.
 _MARKS = (
     select(audit_chain, select(func.max(audit.c.id)).scalar_subquery().label("highest"))
     .where(audit_chain.c.name.in_(bindparam("names", expanding=True)))
@@ -74,7 +76,7 @@ _MARKS = (
 
 @dataclass(frozen=True, slots=True)
 class AuditFilter:
-    """Which records to list. `cluster`: its id and its name, which a refused request has instead."""
+    """A filter for audit records. `cluster` holds both the ID and the name, because refused requests store the name."""
 
     cluster: tuple[str, ...] = ()
     actor: str = ""
@@ -82,13 +84,13 @@ class AuditFilter:
 
 
 class AuditStore:
-    """The audit log. It has a limit for each project and kind of record, so no project can push out others' records."""
+    """The audit log. Limits apply per project and record kind, so no project can evict another's records."""
 
     def __init__(self, database: Database) -> None:
         self._database = database
 
     async def add(self, row: AuditRow, *, records_max: int, before: datetime) -> None:
-        """Write the row with a new `id`, and remove records that are older than `before` or too many."""
+        """Append a record with a new ID. Periodically delete records older than `before` or beyond `records_max`."""
         values = {}
         for name in ("actor", "address", "action", "cluster_id", "task_id", "subject", "code", "request_id"):
             # No database accepts lone surrogates, and PostgreSQL accepts no NUL.
@@ -117,7 +119,7 @@ class AuditStore:
         task_id: str | None = None,
         only: AuditFilter | None = None,
     ) -> tuple[int, tuple[AuditRow, ...]]:
-        """Return the number of all records, and one page of them, newest first. `start` counts from 1."""
+        """Return the total number of matching records and one page of them, newest first. `start` is 1-based."""
         where = filter_project(audit, project_id)
         if task_id is not None:
             where.append(audit.c.task_id == task_id)
@@ -132,13 +134,13 @@ class AuditStore:
             return total or 0, tuple(from_row(AuditRow, row) for row in rows)
 
     async def verify(self) -> Verified:
-        """Compare all records with their digests. Records from before the first digest do not count."""
+        """Verify all records against their digests, ignoring those written before digests were introduced."""
         chains, count, newest = Chains(), 0, None
         async with self._database.read(limit_s=_VERIFY_S) as connection:
             marks = {mark.name: mark for mark in await connection.execute(select(audit_chain))}
             last = {mark.digest: mark for name, mark in marks.items() if name not in (_LOG, _START) and mark.record_id}
             query = select(*COLUMNS).where(audit.c.id > marks[_START].record_id).order_by(audit.c.id)
-            # Few rows at a time: in between, the process answers requests.
+            # Fetch small batches, so that the process can serve requests in between.
             async for row in await connection.stream(query.execution_options(yield_per=50)):
                 record = from_row(AuditRow, row)
                 if problem := chains.problem(record.as_dict()):
@@ -161,21 +163,21 @@ class AuditStore:
 
 
 async def lock_log(connection: AsyncConnection, chain: str = _LOG) -> tuple[int, str | None]:
-    """Let no other process write to the log until the end of the transaction.
+    """Lock the audit log against other writers until the transaction ends.
 
-    Return the newest id of the log, and the newest digest of `chain`, or None for a new one.
+    Returns the latest record ID, and the latest digest of `chain` (None for a new chain).
     """
     found = {mark.name: mark for mark in await connection.execute(_MARKS, {"names": (_LOG, chain)})}
-    if chain not in found:  # another process may have begun it while this one waited for the lock
+    if chain not in found:  # Another process may have created it while this one waited for the lock.
         found |= {mark.name: mark for mark in await connection.execute(_MARKS, {"names": (chain,)})}
     newest = max(found[_LOG].record_id, found[_LOG].highest or 0)
     return newest, found[chain].digest if chain in found else None
 
 
 async def _forget(connection: AsyncConnection, before: datetime, newest: int) -> None:
-    """Remove the records that are older than `before`, up to the first one that is not.
+    """Delete records older than `before`, stopping at the first newer one.
 
-    So those that remain still follow each other, also if the clock was wrong for a while.
+    This keeps the remaining records contiguous, even if the clock was temporarily wrong.
     """
     first = await connection.scalar(select(func.min(audit.c.id)).where(audit.c.at >= before)) or newest + 1
     await connection.execute(delete(audit).where(audit.c.id < first))
@@ -184,7 +186,7 @@ async def _forget(connection: AsyncConnection, before: datetime, newest: int) ->
 
 
 async def _shorten(connection: AsyncConnection, project_id: str, records_max: int) -> None:
-    """Keep only the newest records of each kind of one project."""
+    """Delete a project's oldest records of each kind beyond that kind's limit."""
     for kind, share in _KINDS:
         where = (audit.c.project_id == project_id, kind)
         keep = max(records_max // share, 1)

@@ -1,8 +1,8 @@
-"""The digests of the audit log. They show whether someone has changed, removed or inserted a record.
+"""The hash chain of the audit log, which reveals modified, deleted and inserted records.
 
-The digest of a record also covers the digest of the record before it of the same project and kind. Shardlift removes
-only the oldest records of a project and kind, so those that remain still follow each other. The same check works for
-the database and for exported files. docs/decisions/audit.md has the reasons.
+Each record's digest covers the digest of the preceding record of the same project and kind. Shardlift deletes only the
+oldest records of a chain, so the rest stays intact. The same check works for the database and for exported files. See
+docs/decisions/audit.md for the rationale.
 """
 
 from __future__ import annotations
@@ -18,9 +18,10 @@ _NEEDED = frozenset({"id", "project_id", "signin", "outcome", "previous", "diges
 
 @dataclass(frozen=True, slots=True)
 class Verified:
-    """The result of a check. `problem`: why the record `problem_id` does not fit, empty if all fit.
+    """The result of verifying the audit log.
 
-    `undigested`: the number of records without a digest, which `records` does not count.
+    `problem`: why the record `problem_id` failed verification, or empty if all passed.
+    `undigested`: the number of records without a digest, which are not included in `records`.
     """
 
     records: int
@@ -31,26 +32,26 @@ class Verified:
 
 
 def line_of(record: Mapping[str, Any]) -> str:
-    """Return the record as one line of JSON. The same record always has the same line, in ASCII."""
+    """Serialize a record as one line of canonical, ASCII-only JSON."""
     return json.dumps(record, sort_keys=True, separators=(",", ":"))
 
 
 def digest_of(record: Mapping[str, Any]) -> str:
-    """Return the SHA-256 of the record's line without its field `digest`."""
+    """Return the SHA-256 hash of the serialized record, excluding its `digest` field."""
     return sha256(line_of({name: value for name, value in record.items() if name != "digest"}).encode()).hexdigest()
 
 
 def chain_of(record: Mapping[str, Any]) -> str:
-    """Return the project and kind of the record. Its limits are those of its kind (`store.audit`)."""
+    """Return the name of the record's hash chain, `project/kind`. The kinds match the limits in `store.audit`."""
     kind = "sign_in" if record["signin"] else "accepted" if record["outcome"] == "accepted" else "refused"
     return f"{record['project_id']}/{kind}"
 
 
 class Chains:
-    """Compares records with their digests, in the order of their ids.
+    """A verifier for audit records, which must be passed in ID order.
 
-    An older server that still runs after an update of the database writes records without digests. They are in no
-    chain, so `undigested` counts them. If someone has removed a digest, the next record of the chain does not fit.
+    An older server that keeps running after a schema migration writes records without digests. These belong to no chain
+    and are counted in `undigested`. If a digest was removed, the next record of its chain fails verification.
     """
 
     def __init__(self) -> None:
@@ -58,7 +59,7 @@ class Chains:
         self.undigested = 0
 
     def problem(self, record: Mapping[str, Any]) -> str:
-        """Return why the record does not fit to those before it, or an empty text."""
+        """Verify the next record. Return a description of the problem, or an empty string if it is valid."""
         if not record["digest"] and not record["previous"]:
             self.undigested += 1
             return ""
@@ -72,9 +73,10 @@ class Chains:
 
 
 def verify_lines(lines: Iterable[str]) -> Verified:
-    """Check exported records. Other lines do not matter, nor does what a syslog server writes before a record.
+    """Verify exported audit records, ignoring unrelated lines and syslog prefixes.
 
-    An export has all records, so their ids have no gaps. After a crash, a record may come again.
+    An export contains all records, so IDs must be consecutive. Duplicates are allowed, because a record can be sent
+    again after a crash.
     """
     chains, seen, newest = Chains(), dict[int, str](), None
     for record in filter(None, map(_record_in, lines)):
@@ -94,6 +96,6 @@ def verify_lines(lines: Iterable[str]) -> Verified:
 def _record_in(line: str) -> dict[str, Any] | None:
     try:
         found = json.loads(line[line.index("{") :])
-    except (ValueError, RecursionError):  # not ours, or cut off: then its id is missing
+    except (ValueError, RecursionError):  # Unrelated or truncated. A truncated record shows up as an ID gap.
         return None
     return found if isinstance(found, dict) and found.keys() >= _NEEDED and type(found["id"]) is int else None

@@ -1,4 +1,4 @@
-"""How far each export of the audit log is. Only one process at a time sends the records of a channel."""
+"""Progress tracking for audit log exports. Only one process at a time sends a channel's records."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from shardlift.store.database import Database, write_rows
 from shardlift.store.tables import audit, audit_export
 
 _BATCH = 100
-# If the process crashes, another one sends the records again after this time. Sending must take less.
+# If the process crashes, another one resends the records after this time, so sending must finish sooner.
 _CLAIM = timedelta(minutes=1)
 
 
 @dataclass(frozen=True, slots=True)
 class Batch:
-    """Records that this process sends until `until`. They follow the record `after_id`."""
+    """A batch of audit records after `after_id`, claimed by this process. The claim expires at `until`."""
 
     channel: str
     after_id: int
@@ -32,14 +32,14 @@ class AuditExportStore:
         self._database = database
 
     async def begin(self, channel: str, now: datetime) -> None:
-        """Begin a new channel with the next record. One that exists continues where it was."""
+        """Register an export channel, starting at the next record. An existing channel keeps its position."""
         async with self._database.write() as connection:
             newest, _ = await lock_log(connection)
             if await connection.scalar(select(audit_export.c.channel).where(audit_export.c.channel == channel)) is None:
                 await connection.execute(insert(audit_export).values(channel=channel, record_id=newest, next_at=now))
 
     async def claim(self, channel: str, now: datetime) -> Batch | None:
-        """Return the next records, or None if there are none, or if another process sends them."""
+        """Claim the next batch of records. Return None if there are none, or if another process holds the claim."""
         of_channel = audit_export.c.channel == channel
         async with self._database.read() as connection:
             place = (await connection.execute(select(audit_export).where(of_channel))).one()
@@ -54,6 +54,6 @@ class AuditExportStore:
         return Batch(channel, place.record_id, until, tuple(from_row(AuditRow, row) for row in rows))
 
     async def finish(self, batch: Batch, record_id: int, next_at: datetime) -> None:
-        """Continue after `record_id` from `next_at` on, unless another process has sent the batch in the meantime."""
+        """Advance the channel to `record_id` and set its next run, unless another process has taken over the batch."""
         same = (audit_export.c.channel == batch.channel, audit_export.c.next_at == batch.until)
         await write_rows(self._database, update(audit_export).where(*same).values(record_id=record_id, next_at=next_at))

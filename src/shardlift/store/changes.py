@@ -1,4 +1,4 @@
-"""Reads the revisions of tasks once for all clients that wait for a change."""
+"""Batched reads of task revisions for all clients that are waiting for changes."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from sqlalchemy import bindparam, or_, select
 from shardlift.store.database import Database
 from shardlift.store.tables import access_key, cluster, task
 
-# We follow so many tasks of a cluster. Only one runs at a time, so older ones do not change between reads.
+# The number of tasks watched per cluster. Only one runs at a time, so older ones do not change between reads.
 _NEWEST_MAX = 10
 
 # Built once, because the server runs them after every change of the database.
@@ -45,9 +45,9 @@ _TOKENS = select(access_key.c.token_sha256, access_key.c.previous_token_sha256, 
 
 @dataclass(frozen=True, slots=True)
 class Wanted:
-    """What one waiting client follows: a task or a cluster, by id. `token`: the digest of the client's token.
+    """The ID of the task or cluster that a client is watching, and the digest of the client's token.
 
-    An empty string means none. If a client signs its requests, this is the digest of its key's token.
+    Unused fields are empty strings. For a client that signs its requests, `token` is the digest of its key's token.
     """
 
     task: str = ""
@@ -57,10 +57,11 @@ class Wanted:
 
 @dataclass(frozen=True, slots=True)
 class Revisions:
-    """The state of the database for waiting clients, at one moment. `wanted`: what these clients follow.
+    """A point-in-time view of the database for the subscriptions in `wanted`.
 
-    `revisions`: by task. `newest`: by cluster, the (id, revision) of its newest tasks, oldest first. Both omit missing
-    ones. `tokens`: by digest, until when the token is valid, or None if it has no end.
+    `revisions`: the revision of each existing task.
+    `newest`: the (ID, revision) pairs of each existing cluster's latest tasks, oldest first.
+    `tokens`: the expiry time of each token by digest, or None if it does not expire.
     """
 
     wanted: Collection[Wanted] = ()
@@ -69,7 +70,6 @@ class Revisions:
     tokens: Mapping[str, datetime | None] = field(default_factory=dict)
 
     def counts(self, token: str, now: datetime) -> bool:
-        """Return whether the token is still valid."""
         if not token:
             return True
         until = self.tokens.get(token, now)
@@ -77,7 +77,7 @@ class Revisions:
 
 
 async def read_revisions(database: Database, wanted: Collection[Wanted]) -> Revisions:
-    """Read what all these clients follow. This takes at most three statements for any number of clients."""
+    """Read the current state for all subscriptions, using at most three SQL statements."""
     tasks = {one.task for one in wanted} - {""}
     clusters = {one.cluster for one in wanted} - {""}
     digests = {one.token for one in wanted} - {""}

@@ -1,4 +1,4 @@
-"""Turn rows and stored JSON into the frozen data of `model`, and back. Pydantic maps the fields by their names."""
+"""Conversion between database rows or JSON and the dataclasses in `model`. Pydantic maps fields by name."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from shardlift.model.verification import NO_VERIFICATIONS, Verifications
 
 T = TypeVar("T")
 
-# Fields of plans, and their names in homes of earlier versions.
+# Maps the plan field names that earlier releases stored to their current names.
 _RENAMED = {"rescued": "moves_last_copies", "settling": "balancing", "settling_max_s": "balancing_max_s"}
 _NODES_KEPT = 4096
 _CLUSTERS_KEPT = 256
@@ -27,18 +27,18 @@ _CLUSTERS_KEPT = 256
 
 @cache
 def _adapter(kind: Any) -> TypeAdapter[Any]:
-    """Return the mapping of a dataclass. To make it takes milliseconds, and many commands need few of them."""
+    """Return the Pydantic adapter for a type. Adapters are built on demand, because each takes milliseconds."""
     return TypeAdapter(kind)
 
 
 def from_row(kind: Callable[..., T], row: Row[Any], **other: object) -> T:
-    """Return the dataclass with the columns of the row. `other` replaces them, or has further fields."""
-    made: T = _adapter(kind).validate_python({**row._mapping, **other})  # noqa: SLF001  (its public name)
+    """Build a dataclass from a database row. Keyword arguments override or add fields."""
+    made: T = _adapter(kind).validate_python({**row._mapping, **other})  # noqa: SLF001  (public API)
     return made
 
 
 def to_row(table: Table, value: object, **other: object) -> dict[str, object]:
-    """Return the columns that the dataclass has as fields. `other` replaces them, or has further columns."""
+    """Return the dataclass attributes that match the table's columns. Keyword arguments override or add columns."""
     names = [column.name for column in table.columns if hasattr(value, column.name)]
     return {name: getattr(value, name) for name in names} | other
 
@@ -54,13 +54,13 @@ def to_json(value: object) -> str:
 
 
 def with_text_of(column: Column[Any]) -> Select[Any]:
-    """Select whole rows, with this JSON column as its text. So only those readers parse it that do not know it yet."""
+    """Select all columns, but return this JSON column as text, so that readers with a cached value skip parsing."""
     return select(*(cast(one, Text).label(one.name) if one is column else one for one in column.table.columns))
 
 
 @lru_cache(maxsize=_NODES_KEPT)
 def node_from(row: Row[Any]) -> Node:
-    """Return the node of a row with the text of its roles. Clients poll clusters whose rows rarely change."""
+    """Build a node from a row whose roles are JSON text. Cached, because these rows are polled but rarely change."""
     return from_row(Node, row, roles=json.loads(row.roles))
 
 
@@ -73,12 +73,12 @@ def cluster_from(row: Row[Any], nodes: Iterable[Node], busy_with: str | None) ->
 
 @lru_cache(maxsize=_CLUSTERS_KEPT)
 def verifications_from(text: str | None) -> Verifications:
-    """Parse a cluster's repository verifications. They can list thousands of snapshots, and rarely change."""
+    """Parse a cluster's repository verifications. Cached: they can list thousands of snapshots and rarely change."""
     return from_json(Verifications, text) if text else NO_VERIFICATIONS
 
 
 def task_from(row: Row[Any], steps: tuple[StepRow, ...], plan: Plan | None = None) -> Task:
-    """Return the task of a row with the text of its plan. `plan`: its plan, if the caller has read it before."""
+    """Build a task from a row whose plan is JSON text. Pass `plan` to avoid parsing it again."""
     plan = plan or plan_from(json.loads(row.plan))
     policy, waits = policy_from(row.policy), wait_from(row.waiting_for, row.hold_until)
     return replace(from_row(Task, row, plan=plan, policy=policy, between_nodes=waits), steps=steps)
@@ -89,7 +89,7 @@ def wait_to_text(waits: Wait | None) -> str | None:
 
 
 def wait_from(text: str | None, until: datetime | None) -> Wait | None:
-    """Return the wait of a task or a job. Earlier versions stored a text for people."""
+    """Parse the stored wait reason of a task or job, either JSON or the plain text of earlier releases."""
     if text is None:
         return None
     waits = Wait.from_progress(json.loads(text)) if text.startswith("{") else _earlier_wait(text)
@@ -97,7 +97,7 @@ def wait_from(text: str | None, until: datetime | None) -> Wait | None:
 
 
 def _earlier_wait(text: str) -> Wait | None:
-    """Return the wait of such a text. A task at rest keeps it until it goes on, which can take days."""
+    """Parse a plain-text wait reason from an earlier release. An idle task can keep one for days."""
     found = re.search(r"`shardlift task (?:policy|resume) ([\w-]{1,64})", text)
     if found and text.startswith("its maintenance window"):
         return Wait(WaitKind.WINDOW, text.partition("; to go on")[0], {"task_id": found[1]})
@@ -111,12 +111,16 @@ def _earlier_wait(text: str) -> Wait | None:
 
 
 def spare_from(text: str) -> Node:
-    """Return the spare node that a row of the undo log describes."""
+    """Parse the spare node stored in an undo log entry."""
     return from_json(Node, text)
 
 
 def plan_to_json(plan: Plan) -> dict[str, object]:
-    """A worker of an earlier release would treat a downtime as a rolling upgrade. So it cannot read such a plan."""
+    """Convert a plan to JSON-serializable data.
+
+    A full-cluster restart plan is deliberately unreadable for workers of earlier releases, which would run it as a
+    rolling upgrade.
+    """
     document: dict[str, object] = _adapter(Plan).dump_python(plan, mode="json")
     if plan.downtime:
         document["together"] = document.pop("batches")
@@ -144,7 +148,10 @@ def policy_from(data: Mapping[str, Any]) -> Policy:
 
 
 def request_to_json(request: UpgradeRequest) -> dict[str, object]:
-    """Omit the path options, which a job stores in its columns `images`, `snapshot` and `reindex`."""
+    """Convert an upgrade request to JSON-serializable data.
+
+    Path options are omitted, because a job stores them in its `images`, `snapshot` and `reindex` columns.
+    """
     omitted = {"policy", "via", "snapshot", "reindex"}
     document: dict[str, object] = _adapter(UpgradeRequest).dump_python(request, mode="json", exclude=omitted)
     return document | {"policy": policy_to_json(request.policy)}

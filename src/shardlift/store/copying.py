@@ -1,7 +1,7 @@
-"""Copy a whole database into a new one, of either kind, and compare every row.
+"""Verified copying of an entire database into a new SQLite or PostgreSQL database.
 
-`sqlite.py` and `postgresql.py` open both. They commit the new database only after the comparison, so it is complete or
-empty.
+`sqlite.py` and `postgresql.py` open the connections. They commit the new database only after every row has been
+compared, so it is either complete or empty.
 """
 
 from __future__ import annotations
@@ -23,21 +23,21 @@ from shardlift.store.earlier_paths import move_routes
 from shardlift.store.tables import audit_chain, cluster, job, metadata, session, task
 
 _BATCH = 500
-# Both kinds of database then sort texts by their bytes.
+# These collations make both databases sort text in byte order.
 _BYTES = {"sqlite": "BINARY", "postgresql": "C"}
 
 Rows = dict[Table, list[dict[str, Any]]]
 
 
 def copy_rows(source: Connection, target: Connection) -> int:
-    """Copy all rows into an empty database, then compare each one. Returns their number.
+    """Copy all rows into an empty database, verify each one, and return the row count.
 
-    Raises UsageError if the target has rows, and StoreError if a row differs afterwards.
+    Raises UsageError if the target is not empty, and StoreError if a copied row differs.
     """
     for connection in (source, target):
         _require_newest(connection)
-    tables = metadata.sorted_tables  # a row comes after those that it refers to
-    target.execute(delete(audit_chain))  # a new database has its first rows
+    tables = metadata.sorted_tables  # In foreign key dependency order.
+    target.execute(delete(audit_chain))  # Remove the seed rows of the new database.
     for table in tables:
         for rows in source.execute(_all(source, table)).partitions(_BATCH):
             target.execute(insert(table), [row._asdict() for row in rows])
@@ -45,14 +45,14 @@ def copy_rows(source: Connection, target: Connection) -> int:
 
 
 async def rows_now(database: Database, *, audit: bool = False) -> Rows:
-    """Return all rows besides the audit log, or only those of the `audit` log, for `put_back`."""
+    """Return all rows except the audit log or, with `audit`, only the audit log. `put_back` restores them."""
     tables = [table for table in metadata.sorted_tables if table.name.startswith("audit") == audit]
     async with database.read() as connection:
         return {table: [row._asdict() for row in await connection.execute(select(table))] for table in tables}
 
 
 async def put_back(database: Database, rows: Rows) -> None:
-    """Replace all rows of these tables."""
+    """Replace the contents of the given tables with the given rows."""
     async with database.write() as connection:
         for table in reversed(rows):
             await connection.execute(delete(table))
@@ -61,12 +61,12 @@ async def put_back(database: Database, rows: Rows) -> None:
 
 
 def count_rows(connection: Connection) -> int:
-    """Return the number of all rows of the database."""
+    """Return the total number of rows in all tables."""
     return sum(connection.scalar(select(func.count()).select_from(table)) or 0 for table in metadata.sorted_tables)
 
 
 def _require_newest(connection: Connection) -> None:
-    """Raise StoreError if a newer version has written the database, because this one does not know all its columns."""
+    """Raise StoreError if the schema is from a newer version, whose additional columns would not be copied."""
     version = connection.scalar(text("SELECT version_num FROM alembic_version"))
     if version != schema.newest():
         raise StoreError(
@@ -77,14 +77,14 @@ def _require_newest(connection: Connection) -> None:
 
 
 def _all(connection: Connection, table: Table) -> Any:
-    """Select all rows in the order of their keys, a few at a time."""
+    """Return a query that streams all rows of a table in primary key order."""
     bytewise = _BYTES[connection.dialect.name]
     order = (collate(key, bytewise) if isinstance(key.type, String) else key for key in table.primary_key)
     return select(table).order_by(*order).execution_options(yield_per=_BATCH)
 
 
 def _compare(source: Connection, target: Connection, table: Table) -> int:
-    """Return the number of rows. Raises StoreError at the first one that differs."""
+    """Compare a table in both databases and return its row count. Raises StoreError at the first difference."""
     count = 0
     pairs: Iterator[tuple[Row[Any] | None, Row[Any] | None]] = zip_longest(
         source.execute(_all(source, table)), target.execute(_all(target, table))
@@ -100,10 +100,11 @@ def _compare(source: Connection, target: Connection, table: Table) -> int:
 
 
 def hand_over(connection: Connection, *, homes: Collection[str], home: str, site: str = "") -> None:
-    """Free all cluster leases, and give the clusters on the machine of this home to its processes.
+    """Release all cluster leases, and assign the local clusters to this state directory.
 
-    `homes`: the sites that these clusters had, and `home`: the one that they get. `site`: that of adopted clusters that
-    have none.
+    `homes`: the previous sites of the local clusters.
+    `home`: their new site.
+    `site`: the site for adopted clusters that have none.
     """
     adopted = cluster.c.driver.not_in(LOCAL_KINDS)
     connection.execute(update(cluster).values(lease_owner=None, lease_until=0))
@@ -112,9 +113,9 @@ def hand_over(connection: Connection, *, homes: Collection[str], home: str, site
 
 
 def hold_work(connection: Connection, now: datetime) -> tuple[str, ...]:
-    """Pause all running tasks, and begin no further hop, until a person decides. Returns the ids of these tasks.
+    """Pause all running tasks for operator review, prevent further hops, and return the task IDs.
 
-    The clusters may have changed since the backup: a task that was running then may have ended long ago.
+    The clusters may have changed since the backup, so a task that was running then may have ended long ago.
     """
     running = task.c.status == str(TaskStatus.RUNNING)
     ids = tuple(connection.execute(select(task.c.id).where(running).order_by(task.c.sequence)).scalars())
@@ -123,7 +124,7 @@ def hold_work(connection: Connection, now: datetime) -> tuple[str, ...]:
         waits = wait_to_text(Wait(WaitKind.PAUSE, reason, {"task_id": task_id}))
         held = {"paused": True, "at_rest": True, "aborting": False, "hold_until": None, "waiting_for": waits}
         connection.execute(update(task).where(task.c.id == task_id).values(**held, revision=task.c.revision + 1))
-    # Each other job would begin a hop, or rebuild an index, by itself.
+    # Abort all other jobs, which would start a hop or rebuild an index unattended.
     waiting = select(task.c.id).where(running | (task.c.status == str(TaskStatus.FAILED)))
     move_routes(connection)
     connection.execute(
@@ -131,5 +132,5 @@ def hold_work(connection: Connection, now: datetime) -> tuple[str, ...]:
         .where(job.c.status == JobStatus.RUNNING, job.c.task_id.is_(None) | job.c.task_id.not_in(waiting))
         .values(status=JobStatus.ABORTED, ended_at=now, rebuilds=[], waiting_for=None, look_at=None)
     )
-    connection.execute(delete(session))  # people may have signed out since
+    connection.execute(delete(session))  # Users may have signed out since the backup.
     return ids

@@ -1,4 +1,4 @@
-"""What the store needs of its database. `sqlite.py` and `postgresql.py` have the differences."""
+"""The database interface used by the store, implemented in `sqlite.py` and `postgresql.py`."""
 
 from __future__ import annotations
 
@@ -18,24 +18,24 @@ _POLL_LAST_S = 0.5
 
 
 class StoreError(ShardliftError):
-    """The database refused a read or a write. Its content has not changed."""
+    """Raised when a database read or write fails. The data is unchanged."""
 
     code = "store"
 
 
 class StalledError(StoreError):
-    """The database has taken no write for a while. That may pass by itself."""
+    """Raised when the database has not accepted writes for a while. The condition may be temporary."""
 
 
 STALL_S = 30.0
-"""For how long a request waits for a database that takes no write."""
+"""How long a request waits for a database that is not accepting writes, in seconds."""
 
 
 class Database(ABC):
-    """`read` and `write` each run one transaction.
+    """The base class for databases. `read` and `write` each run one transaction.
 
-    `urgent`: it does not wait until other work has finished with its connections. `shared`: processes on several
-    machines may use the database.
+    An `urgent` transaction does not wait for other work to release its connections. `shared` is True if processes on
+    several machines can use the database.
     """
 
     shared = False
@@ -48,24 +48,25 @@ class Database(ABC):
     def read(
         self, *, urgent: bool = False, limit_s: float | None = None
     ) -> AbstractAsyncContextManager[AsyncConnection]:
-        """Begin a transaction that only reads. It sees the data of one moment. `limit_s`: for an unusually long one."""
+        """Open a read-only transaction with a consistent view. `limit_s` extends the timeout for a long read."""
 
     @abstractmethod
     def write(self, *, alone: bool = True, urgent: bool = False) -> AbstractAsyncContextManager[AsyncConnection]:
-        """Begin a transaction that may write.
+        """Open a write transaction.
 
-        `alone`: no other such transaction runs meanwhile, so nobody can change what this one has read before it
-        commits. Without `alone`, the caller locks the rows that it relies on (`with_for_update`).
+        With `alone`, no other such transaction runs concurrently, so the data it reads cannot change before it commits.
+        Otherwise, the caller must lock the rows that it relies on (`with_for_update`).
         """
 
     async def wait_change(self, seen: int | None, timeout_s: float) -> int:
-        """Wait until the data may have changed since `seen`, or until `timeout_s` is over. Returns the new mark.
+        """Wait until the change counter differs from `seen` or the timeout expires, and return the counter.
 
-        Writes of this process end the wait at once. For those of others, we look at the mark with growing pauses.
+        Writes from this process end the wait immediately. Writes from other processes are detected by polling with
+        backoff.
         """
         pause_s = _POLL_FIRST_S
         with suppress(TimeoutError):
-            async with asyncio.timeout(timeout_s):  # one deadline, because a wakeup may come without a change
+            async with asyncio.timeout(timeout_s):  # One overall deadline, because wakeups can be spurious.
                 while self.mark() == seen:
                     with suppress(TimeoutError):
                         async with asyncio.timeout(pause_s), self._changed:
@@ -74,42 +75,42 @@ class Database(ABC):
         return self.mark()
 
     async def _wake(self) -> None:
-        """End the waits of this process."""
+        """Wake all coroutines in this process that are waiting for a change."""
         async with self._changed:
             self._changed.notify_all()
 
     @abstractmethod
     def mark(self) -> int:
-        """Return a number that changes with every commit of any process, including this one. Takes microseconds."""
+        """Return a number that changes with every commit by any process, including this one. Takes microseconds."""
 
     @abstractmethod
     async def lookup(self, statement: str, values: Mapping[str, Any]) -> list[Any]:
-        """Return the rows of one quick statement."""
+        """Run a single fast SQL query and return its rows."""
 
     def peek(self, statement: str, values: Mapping[str, Any]) -> list[Any] | None:
-        """Return the rows of one quick statement at once, also while writes hang. None if the database cannot."""
+        """Run a fast query synchronously, even while writes are blocked. Return None if that is not possible."""
         del statement, values
         return None
 
     @abstractmethod
     async def purge(self) -> None:
-        """Rewrite the files, so that free pages have no deleted or overwritten data any more."""
+        """Rewrite the database files so that free pages no longer contain deleted or overwritten data."""
 
     async def shrink(self) -> None:
-        """Give free space back to the file system, if there is much. PostgreSQL's own vacuum looks after that."""
+        """Return significant unused space to the file system. PostgreSQL leaves this to autovacuum."""
         return
 
     @asynccontextmanager
     async def only_one(self, name: str) -> AsyncIterator[None]:
-        """Wait until no other process is in the block of this name. Raises StoreError in it if that may have changed.
+        """Acquire and hold a named lock across processes. Raises StoreError if the lock may have been lost.
 
-        SQLite needs no such wait: its home has one server.
+        SQLite needs no lock, because a state directory has only one server.
         """
         del name
         yield
 
     async def is_taken(self, name: str) -> bool:
-        """Return whether another process is in the `only_one` block of this name. SQLite cannot tell."""
+        """Return whether another process holds the named lock. Always False for SQLite, which cannot tell."""
         del name
         return False
 
@@ -131,7 +132,7 @@ async def fetch_column(database: Database, query: Executable) -> list[Any]:
 
 
 async def fetch_value(database: Database, query: Executable) -> Any | None:
-    """Run one query in its own transaction, and return its first value. None if there is no row."""
+    """Run one query in its own transaction, and return its first value, or None if there are no rows."""
     return next(iter(await fetch_column(database, query)), None)
 
 

@@ -1,7 +1,7 @@
-"""Upgrade paths as releases up to schema 0018 store them, in `route` and `route_hop`. They become jobs.
+"""Conversion of legacy upgrade paths (the `route` and `route_hop` tables, up to schema 0018) to jobs.
 
-Migration 0019 moves them. An older server on the same PostgreSQL may store more afterwards. It begins no further hop of
-a path that has moved, because its row is gone.
+Migration 0019 converts them, but an older server on the same PostgreSQL database can add more afterwards. That server
+starts no further hops of a converted path, because its row is gone.
 """
 
 from __future__ import annotations
@@ -12,12 +12,12 @@ from sqlalchemy import Connection, Row, delete, insert, select
 
 from shardlift.store.tables import job, route, route_hop
 
-_OPTIONS = ("reindex", "snapshot", "batch_size")  # they lay in the JSON of the policy
-_NEVER = 9000  # the year of `look_at` while a path waited for another one
+_OPTIONS = ("reindex", "snapshot", "batch_size")  # Stored in the policy JSON of legacy rows.
+_NEVER = 9000  # The year of `look_at` while a legacy path waits for another one.
 
 
 def move_routes(connection: Connection) -> None:
-    """Turn each row of `route` into a job with the same id, which the name of its snapshot has."""
+    """Convert each `route` row to a job. The ID is preserved, because snapshot names contain it."""
     for row in connection.execute(select(route).order_by(route.c.sequence).with_for_update()).all():
         of_route = select(route_hop).where(route_hop.c.route_id == row.id).order_by(route_hop.c.position)
         values = _job(row, list(connection.execute(of_route)))

@@ -1,10 +1,11 @@
-"""Encrypt secrets in the database (AES-256-GCM). The master key is in a file of its own.
+"""AES-256-GCM encryption of secrets in the database. The master key is stored in a separate file.
 
-An encrypted text is `v1.KEYID.BASE64(nonce + ciphertext)`. Its associated data names its row, so a copy in another row
-is useless. A key's id is a digest of the key, so we notice a file with a wrong key before we decrypt anything.
+An encrypted value has the form `v1.KEYID.BASE64(nonce + ciphertext)`. The associated data identifies its row, so a
+value copied to another row cannot be decrypted. The key ID is a digest of the key, so a wrong key file is detected
+before decryption.
 
-The file can have several keys, one per line. The first encrypts, the others only decrypt. So a crash during a rotation
-does no harm: the old key stays in the file until no secret needs it.
+The file can contain several keys, one per line. The first one encrypts, and the others only decrypt. This makes
+rotation crash-safe: the old key stays in the file until no secret needs it.
 """
 
 from __future__ import annotations
@@ -50,7 +51,7 @@ class EncryptionError(ShardliftError):
 
 
 class Encryption:
-    """Encrypt and decrypt secrets with the keys of one file. Reads the file at the first use."""
+    """Encryption and decryption of secrets with the keys in a master key file, which is read on first use."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -59,9 +60,9 @@ class Encryption:
         self._seen: tuple[int, int, int] | None = None
 
     def prepare(self, needed: frozenset[str] = frozenset()) -> str:
-        """Return the id of the key that encrypts. Creates the file if it is missing and no secret needs an old key.
+        """Load the master keys and return the active key's ID. Create a missing key file if no secret needs it.
 
-        `needed`: ids of the keys of existing secrets. Raises EncryptionError if one of them is missing.
+        `needed` holds the IDs of the keys that existing secrets use. Raises EncryptionError if one of them is missing.
         """
         if not self.path.exists():
             if needed:
@@ -86,19 +87,19 @@ class Encryption:
         return self._first
 
     def key_ids(self) -> tuple[str, ...]:
-        """Return the ids of the file's keys. The first one encrypts."""
+        """Return the IDs of all master keys, starting with the active one."""
         self._load()
         return tuple(self._keys)
 
     def encrypt(self, secret: str, row: str) -> str:
-        """Encrypt a secret with the newest key of the file. `row`: the row that the secret belongs to."""
+        """Encrypt a secret with the active master key, and bind it to the database row identified by `row`."""
         self._load()
         nonce = os.urandom(_NONCE_BYTES)
         encrypted = nonce + self._keys[self._first].encrypt(nonce, secret.encode(), row.encode())
         return f"{_PREFIX}{self._first}.{base64.b64encode(encrypted).decode()}"
 
     def open(self, encrypted: str, row: str) -> str:
-        """Return the secret that `encrypt` got. Raises EncryptionError if the key is missing, or text or row differ."""
+        """Decrypt a secret. Raises EncryptionError if the key is missing, or the ciphertext or row does not match."""
         key_id = key_id_of(encrypted)
         if key_id is None:
             raise EncryptionError(f"the secret of {row} is not encrypted", remedy="start `shardlift serve` once")
@@ -120,10 +121,10 @@ class Encryption:
             ) from None
 
     def begin_rotation(self) -> tuple[str, str]:
-        """Put a new key in front of the others. Returns (old id, new id). Hold `lock` until `end_rotation`.
+        """Add a new active master key, and return the old and new key IDs. Hold `lock` until `end_rotation`.
 
-        Before `end_rotation`, encrypt all secrets again. After a crash in between, all secrets can still be decrypted,
-        and a later rotation finishes the work.
+        Re-encrypt all secrets before calling `end_rotation`. After a crash in between, all secrets can still be
+        decrypted, and a later rotation finishes the work.
         """
         before = self._read()
         new = AESGCM.generate_key(bit_length=_KEY_BYTES * 8)
@@ -132,7 +133,7 @@ class Encryption:
         return _id_of(before[0]), _id_of(new)
 
     def end_rotation(self) -> None:
-        """Remove the old keys from the file, because no secret needs them any more."""
+        """Remove the old master keys from the file. Call this only when no secret needs them."""
         self._write(self._read()[:1])
         self._load()
 
@@ -155,7 +156,7 @@ class Encryption:
             lock.release()
 
     def _load(self) -> None:
-        """Read the file if it has changed since the last time."""
+        """Reload the key file if it has changed."""
         try:
             found = self.path.stat()
         except OSError as error:
@@ -213,7 +214,7 @@ class Encryption:
 
 
 def key_id_of(encrypted: str) -> str | None:
-    """Return the id of the master key that encrypted this text. None if the text is not encrypted."""
+    """Return the ID of the master key that encrypted a value, or None if the value is not encrypted."""
     parts = encrypted.split(".")
     return parts[1] if encrypted.startswith(_PREFIX) and len(parts) == 3 else None  # noqa: PLR2004
 
@@ -226,7 +227,7 @@ _ENCRYPTED = (access_key.c.secret, access_key.c.previous_secret, cluster.c.traff
 
 
 def key_ids(connection: Connection) -> frozenset[str]:
-    """Return the ids of all master keys that the secrets in the database need."""
+    """Return the IDs of all master keys that the secrets in the database are encrypted with."""
     found: set[str] = set()
     for column in _ENCRYPTED:
         for encrypted in connection.execute(select(column).where(column.is_not(None))).scalars():

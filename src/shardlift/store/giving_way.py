@@ -1,4 +1,4 @@
-"""A comparison holds the cluster lease for a long time, and matters least. So it ends for all other work."""
+"""Preemption of comparison jobs, which hold the cluster lease for a long time and have the lowest priority."""
 
 from __future__ import annotations
 
@@ -17,7 +17,10 @@ def gave_way() -> BusyError:
 
 
 async def give_way(database: Database, cluster_id: str, at: datetime) -> bool:
-    """End the cluster's comparison. Return whether there is one, whose runner must first remove its sandbox."""
+    """Abort the cluster's running comparison, and return whether there was one.
+
+    If so, its runner still has to remove the sandbox.
+    """
     mine = (job.c.cluster_id == cluster_id, job.c.kind == JobKind.COMPARE, job.c.status == JobStatus.RUNNING)
     if await fetch_value(database, select(job.c.id).where(*mine).limit(1)) is None:
         return False

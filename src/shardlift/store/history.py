@@ -1,4 +1,4 @@
-"""The end of history: tasks and jobs that ended long ago."""
+"""Pruning of old tasks and jobs."""
 
 from __future__ import annotations
 
@@ -11,15 +11,15 @@ from shardlift.store.abandoned_history import IS_ROLLBACK
 from shardlift.store.database import Database, fetch_value
 from shardlift.store.tables import job, setting_change, task
 
-_AT_ONCE = 20  # tasks in one transaction: each has up to 13,000 sub-steps, and leases wait meanwhile
+_AT_ONCE = 20  # Tasks per transaction. Each has up to 13,000 sub-steps, and lease renewals have to wait.
 
 
 async def forget_before(database: Database, before: datetime) -> int:
-    """Delete the tasks and jobs that ended before this time. Return the number of these tasks.
+    """Delete tasks and jobs that ended before the given time, and return the number of deleted tasks.
 
-    A cluster keeps its newest task, those whose changes are not restored, and those since a job that stays. It
-    also keeps all tasks after such a one, because they decide whether it may be retried. Manual rollbacks and their
-    upgrades stay, because they decide which snapshots count as backups.
+    A cluster retains its latest task, tasks with unrestored changes, and tasks created since a retained job. All tasks
+    after a retained one are kept too, because they determine whether it can be retried. Manual rollbacks and their
+    upgrades are retained, because they determine which snapshots count as backups.
     """
     other, newest = task.alias(), select(func.max(task.c.sequence)).group_by(task.c.cluster_id)
     stays = or_(
@@ -43,7 +43,7 @@ async def forget_before(database: Database, before: datetime) -> int:
     needed = [one for row in rollbacks if not row.plan.get("automatic") for one in (row.id, row.plan["undoes"])]
     old = old.where(task.c.id.not_in(needed))
     count = 0
-    while True:  # ends with the last old task
+    while True:  # Until no old tasks remain.
         async with database.write() as connection:
             ids = (await connection.scalars(old)).all()
             await connection.execute(delete(task).where(task.c.id.in_(ids)))
@@ -53,7 +53,7 @@ async def forget_before(database: Database, before: datetime) -> int:
 
 
 async def give_space_back(database: Database) -> None:
-    """Shrink the database, unless a task runs: its journal would have to wait."""
+    """Shrink the database, unless that would block the journal writes of a running task."""
     running = select(task.c.id).where(task.c.status == str(TaskStatus.RUNNING)).limit(1)
     if await fetch_value(database, running) is None:
         await database.shrink()

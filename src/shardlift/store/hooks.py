@@ -1,6 +1,6 @@
-"""Secrets of clusters in the database: traffic hooks, and the logins of adopted clusters.
+"""Encrypted storage of traffic hooks and the credentials of adopted clusters.
 
-A hook is encrypted, because its URL can be a secret. Its harmless fields are also plain.
+Hooks are encrypted because their URLs can be secret. Their non-sensitive fields are also stored in plain text.
 """
 
 from __future__ import annotations
@@ -21,11 +21,11 @@ from shardlift.store.tables import cluster, setting_change
 from shardlift.text.remedy import advise
 
 TRAFFIC = "traffic"
-"""The kind of a row in the undo log that names a node which Shardlift took out of its load balancer."""
+"""The undo log entry kind for a node that Shardlift removed from its load balancer."""
 
 
 class HookStore:
-    """Hooks of all clusters."""
+    """Storage for the traffic hooks of all clusters."""
 
     def __init__(self, database: Database, encryption: Encryption) -> None:
         self._database = database
@@ -38,9 +38,9 @@ class HookStore:
         return None if encrypted is None else from_json(TrafficHook, self._encryption.open(encrypted, _row(cluster_id)))
 
     async def write(self, cluster_id: str, hook: TrafficHook | None) -> tuple[str, ...]:
-        """Store the hook, or remove it (None). Returns the nodes that are still out of the former load balancer.
+        """Store a hook, or remove it if None. Return the nodes that are still removed from the old load balancer.
 
-        Raises BusyError while a task runs on the cluster, because the same hook must put its nodes back.
+        Raises BusyError while a task is running on the cluster, because the same hook must add its nodes back.
         """
         async with self._database.write() as connection:
             name = await connection.scalar(select(cluster.c.name).where(cluster.c.id == cluster_id))
@@ -68,7 +68,7 @@ class HookStore:
 
 
 async def reencrypt_clusters(connection: AsyncConnection, encryption: Encryption) -> None:
-    """Encrypt every hook and every login again with the first key of the file."""
+    """Re-encrypt all traffic hooks and cluster credentials with the active master key."""
     for column, row_of in ((cluster.c.traffic_hook_sealed, _row), (cluster.c.access, access_row)):
         query = select(cluster.c.id, column.label("secret")).where(column.is_not(None))
         for row in (await connection.execute(query)).all():
@@ -77,17 +77,17 @@ async def reencrypt_clusters(connection: AsyncConnection, encryption: Encryption
 
 
 def _row(cluster_id: str) -> str:
-    """Return the name of the row that the encryption binds the hook to."""
+    """Return the associated data that binds an encrypted hook to its cluster."""
     return f"cluster/{cluster_id}/traffic_hook"
 
 
 def access_row(cluster_id: str) -> str:
-    """Return the name of the row that the encryption binds the login of an adopted cluster to."""
+    """Return the associated data that binds encrypted credentials to their cluster."""
     return f"cluster/{cluster_id}/access"
 
 
 def access_of(encryption: Encryption, found: Cluster) -> Access:
-    """Return the login of an adopted cluster."""
+    """Decrypt the connection settings and credentials of an adopted cluster. Raises EngineError if it has none."""
     if found.access is None:
         again = advise_adoption(found)
         raise EngineError(f"Shardlift has no credentials for {found.name}", remedy=f"run `{again}`")

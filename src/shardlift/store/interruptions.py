@@ -1,4 +1,4 @@
-"""The failed attempts and the waits of tasks. Each write is part of a transaction of the journal."""
+"""The history of task failures and waits. Each write is part of a journal transaction."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ async def add_failure(
 
 
 async def set_wait(connection: AsyncConnection, task_id: str, waits: Wait | None, at: datetime) -> None:
-    """End what has held the task up so far, and begin this wait. A wait whose reason changes stays one."""
+    """Close the task's open interruptions and record the new wait. A wait of the same kind simply continues."""
     kind = str(waits.kind) if waits is not None and waits.kind in KEPT_WAITS else ""
     lasts: tuple[ColumnElement[bool], ...] = (interruption.c.task_id == task_id, interruption.c.until.is_(None))
     await connection.execute(update(interruption).where(*lasts, interruption.c.kind != kind).values(until=at))
@@ -36,6 +36,6 @@ async def set_wait(connection: AsyncConnection, task_id: str, waits: Wait | None
 
 
 async def stored_interruptions(database: Database, task_id: str) -> tuple[Interruption, ...]:
-    """Return them, the oldest first. A process of an earlier release neither adds nor ends one."""
+    """Return a task's interruptions, oldest first. Processes of earlier releases do not record or close them."""
     query = select(interruption).where(interruption.c.task_id == task_id).order_by(interruption.c.id)
     return tuple(from_row(Interruption, row) for row in await fetch_rows(database, query))

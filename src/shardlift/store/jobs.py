@@ -1,4 +1,4 @@
-"""Jobs in the database. One transaction writes a hop and its task, so no hop begins twice after a crash."""
+"""Storage of jobs. A hop and its task are written in one transaction, so a crash cannot start a hop twice."""
 
 from __future__ import annotations
 
@@ -40,14 +40,14 @@ _NO_WAIT = {"waiting_for": None, "look_at": None}
 
 
 class JobStore:
-    """All reads of jobs, and the writes that need no cluster lease."""
+    """Job queries, and the job updates that do not require the cluster lease."""
 
     def __init__(self, database: Database) -> None:
         self._database = database
 
     async def add(self, *jobs: Job, first: Task | None = None) -> None:
-        """Write all these jobs or none, and the task of a first hop. Raises BusyError if other work is in the way."""
-        new = jobs[0]  # of several, a person has just seen that none is busy
+        """Store the jobs and an optional first task atomically. Raises BusyError if conflicting work is running."""
+        new = jobs[0]  # Errors refer to the first job. For a group, the operator has just seen that none is busy.
         try:
             async with self._database.write() as connection:
                 if first is not None:
@@ -63,12 +63,12 @@ class JobStore:
         return next(iter(await self._selected(job.c.id == job_id)), None)
 
     async def active(self, kind: JobKind, cluster_id: str | None = None) -> tuple[Job, ...]:
-        """Return the jobs that run and that nobody has aborted: at most one for each cluster."""
+        """Return the running, non-aborted jobs of one kind. Each cluster has at most one."""
         of_cluster = () if cluster_id is None else (job.c.cluster_id == cluster_id,)
         return await self._selected(ACTIVE_JOB, job.c.kind == kind, *of_cluster)
 
     async def active_on(self, cluster_id: str) -> tuple[Job, ...]:
-        """Return the same for one cluster, of all kinds."""
+        """Return a cluster's running, non-aborted jobs of all kinds."""
         return await self._selected(ACTIVE_JOB, job.c.cluster_id == cluster_id)
 
     async def running(self, cluster_id: str) -> tuple[Job, ...]:
@@ -80,7 +80,7 @@ class JobStore:
         return await self._selected(job.c.cluster_id == cluster_id, job.c.kind == kind, limit=limit)
 
     async def of_group(self, group_id: str) -> tuple[Job, ...]:
-        """Return the jobs of a group in their order."""
+        """Return the jobs of a group in execution order."""
         return (await self._selected(job.c.group_id == group_id))[::-1]
 
     async def due(self, lease: Lease, kinds: frozenset[JobKind], now: datetime) -> tuple[Job, ...]:
@@ -94,45 +94,51 @@ class JobStore:
         return tuple(map(_job_from, await fetch_rows(self._database, query)))
 
     async def resume(self, job_id: str, *, reindex: bool = False) -> None:
-        """Let the job try again at once. `reindex`: from now on, it may rebuild indices."""
+        """Make a waiting job retry immediately. With `reindex`, also allow it to rebuild indices."""
         values = {"look_at": None} | ({"reindex": True} if reindex else {})
         await write_rows(self._database, update(job).where(job.c.id == job_id).values(values))
 
     async def abort(self, job_id: str, at: datetime) -> None:
-        """Let the job begin nothing more. It ends at once, unless the runner must first undo something."""
+        """Abort a job. It ends immediately, unless the runner has to clean up first."""
         async with self._database.write() as connection:
             await abort_job(connection, job_id, at)
 
     async def take_over_routes(self) -> None:
-        """Turn the upgrade paths that an older server has stored meanwhile into jobs."""
+        """Convert any upgrade paths that an older server has stored to jobs."""
         if await fetch_value(self._database, select(route.c.id).limit(1)) is not None:
             async with self._database.write() as connection:
                 await connection.run_sync(move_routes)
 
 
 class JobJournal(Journal):
-    """The writes of the runner for a job. Like those for a task, they need the cluster lease."""
+    """The runner's job updates. Like task updates, they require the cluster lease."""
 
     async def job_waits(self, job_id: str, waits: Wait | None) -> None:
-        """Record why the job waits. It is due again at `waits.until`, and at once without that."""
+        """Record why a job is waiting. It is due again at `waits.until`, or immediately if that is not set."""
         await self._change(job_id, waiting_for=wait_to_text(waits), look_at=waits.until if waits else None)
 
     async def job_progress(self, job_id: str, progress: Mapping[str, object]) -> None:
         await self._change(job_id, progress=dict(progress))
 
     async def job_follows(self, job_id: str, after: str | None) -> None:
-        """Let the job wait for another one than before. None: its turn has come."""
+        """Set the job that this one is queued behind, or None if it can start."""
         await self._change(job_id, after=after, **_NO_WAIT)
 
     async def job_rebuilds(self, job_id: str, rebuilds: Sequence[Rebuild]) -> bool:
-        """Record the indices before the first one changes, and none afterwards. False if the job was aborted."""
+        """Record the indices that a job is rebuilding. Return False if the job was aborted.
+
+        Call this before the first index changes, and with an empty list afterwards.
+        """
         return await self._change(job_id, rebuilds=[asdict(one) for one in rebuilds])
 
     async def job_compared(self, job_id: str, comparison: Comparison) -> None:
         await self._change(job_id, comparison=to_json(comparison))
 
     async def begin_hop(self, of: Job, new: Task) -> None:
-        """Store the task of the job's next hop. Raises BusyError if it has begun, the job has ended, or a task runs."""
+        """Store the task for a job's next hop.
+
+        Raises BusyError if the hop has already started, the job has ended, or another task is running.
+        """
         same = (job.c.id == of.id, ACTIVE_JOB, job.c.task_id.is_not_distinct_from(of.task_id))
         values = {"task_id": new.id, "task_ids": [*of.task_ids, new.id], **_NO_WAIT}
         try:
@@ -144,7 +150,7 @@ class JobJournal(Journal):
             raise busy(new.cluster_id) from None
 
     async def job_failed(self, job_id: str, error: Mapping[str, object]) -> None:
-        """Record the failure. Like an aborted job, this one only runs until it has undone what it must."""
+        """Record a job's failure. Like an aborted job, it keeps running only until its cleanup is done."""
         await self._change(job_id, aborting=True, error=dict(error), ended_at=self.lease.clock.now())
 
     async def end_job(self, job_id: str, status: JobStatus) -> None:
@@ -156,7 +162,7 @@ class JobJournal(Journal):
 
 
 async def abort_job(connection: AsyncConnection, job_id: str, at: datetime) -> None:
-    """See `JobStore.abort`."""
+    """Abort a job within an existing transaction. See `JobStore.abort`."""
     mine = (job.c.id == job_id, ACTIVE_JOB)
     row = (await connection.execute(select(job.c.rebuilds, job.c.comparison).where(*mine).with_for_update())).first()
     status = JobStatus.RUNNING if row and (row.rebuilds or row.comparison) else JobStatus.ABORTED
@@ -164,7 +170,7 @@ async def abort_job(connection: AsyncConnection, job_id: str, at: datetime) -> N
 
 
 def occupied(kind: JobKind, cluster_id: str, name: str) -> BusyError:
-    """Return the error for a cluster that has a job of this kind already."""
+    """Return the error for a cluster that already has a job of this kind."""
     if kind is JobKind.COMPARE:
         return BusyError(
             f"another comparison is running on cluster {name}",

@@ -1,4 +1,4 @@
-"""The journal of a running task. The database refuses a write if the cluster lease has a newer epoch (invariant 2)."""
+"""The journal of a running task. Writes are rejected if the cluster lease has a newer epoch (invariant 2)."""
 
 from __future__ import annotations
 
@@ -21,9 +21,9 @@ from shardlift.store.leases import Lease
 from shardlift.store.tables import UtcTime, cluster, node, recovery, setting_change, step, task
 from shardlift.store.turns import KEEPS_CANARY_OUT, SPARE
 
-# Built once, because every journal write uses them. PostgreSQL needs the lock: after a plain SELECT, an old write could
-# commit after a new claim. Renewals of leases do not wait for it. SQLite's write transactions are exclusive, so
-# SQLAlchemy omits it there.
+# These statements are built once, because every journal write uses them. PostgreSQL needs the row lock: after a plain
+# SELECT, a stale write could commit after a new claim. The lock does not block lease renewals. SQLAlchemy omits it for
+# SQLite, whose write transactions are exclusive.
 _ARCHIVED, _KEY_MAX = "archived", 256
 _OWN_LEASE = (
     select(cluster.c.id)
@@ -72,19 +72,20 @@ _ENDED = _STEP.values(
 
 @dataclass(frozen=True, slots=True)
 class SettingChange:
-    """One row of the undo log: a change of ours to the cluster. We write it BEFORE the change, in case we crash.
+    """An undo log entry for a change to the cluster. It is written before the change, to survive a crash.
 
-    `kind`:
-    - `value`: the key was `before` (None: it was not set), and we set it to `ours`.
-    - `token`: `ours` is one item of the comma-separated list in the key.
-    - `limit`: as `value`, but `ours` has each of our values that may be set, separated by commas. It is empty once
-      someone else has set the key.
-    - `voting`: `ours` is the node that we excluded from voting.
-    - `hosts`: the task has left files on the hosts.
-    - `kept`: the hosts keep what a rollback of the task needs.
-    - `repository`: we register the snapshot repository `key` again. `before` has its definition.
-    - `traffic`: `ours` is the node that we took out of the load balancer. `before` has its pools, separated by commas,
-      or None if they are unknown.
+    The meaning of the fields depends on `kind`:
+
+    `value`: the setting was `before` (None if unset), and Shardlift set it to `ours`.
+    `token`: `ours` is one item in the setting's comma-separated list.
+    `limit`: like `value`, but `ours` is a comma-separated list of all values that Shardlift may have set. It is empty
+    once another client has changed the setting.
+    `voting`: `ours` is the node that was excluded from voting.
+    `hosts`: the task has left files on the hosts.
+    `kept`: the hosts have rollback data for the task.
+    `repository`: the snapshot repository `key` is being registered again. `before` holds its definition.
+    `traffic`: `ours` is the node that was removed from the load balancer. `before` is a comma-separated list of its
+    pools, or None if they are unknown.
     """
 
     id: int
@@ -98,7 +99,7 @@ class SettingChange:
 
 @dataclass(frozen=True, slots=True)
 class Control:
-    """What people want of a running task at this moment."""
+    """The current policy and operator requests (abort, pause, approve, reject) of a running task."""
 
     aborting: bool
     paused: bool
@@ -136,21 +137,21 @@ class Journal:
     async def begin_step(
         self, task_id: str, name: str, order: int, at: datetime, *, kept: Mapping[str, object] | None = None
     ) -> None:
-        """Set the sub-step to RUNNING and count an attempt. After a crash, the time of its start stays.
+        """Set a sub-step to RUNNING and count an attempt. The start time is preserved when resuming after a crash.
 
-        `kept`: what stays of the progress of an interrupted run.
+        `kept`: the progress to carry over from an interrupted attempt.
         """
         await self._update_steps(_BEGUN, task_id, of_node=name, of_order=order, at=at, new_progress=dict(kept or {}))
 
     async def reopen(self, task_id: str, names: Sequence[str], *, last: int) -> None:
-        """Set these nodes' sub-steps up to order `last`, and any running one, back to WAITING.
+        """Reset the nodes' sub-steps up to `last`, and any running ones, to WAITING.
 
-        Start times, attempts and evidence stay, as with a retry.
+        As with a retry, start times, attempt counts and evidence are preserved.
         """
         await self._update_steps(_REOPENED, task_id, of_nodes=list(names), last=last)
 
     async def returned(self, task_id: str, name: str) -> None:
-        """Record that the node is as it was before the task. Only its failed sub-step stays, until a retry."""
+        """Record that a node was reverted. All of its sub-steps are reset, except the failed one, until a retry."""
         await self._update_steps(_RETURNED, task_id, of_node=name)
 
     async def progress(self, task_id: str, name: str, order: int, progress: Mapping[str, object]) -> None:
@@ -167,7 +168,7 @@ class Journal:
         evidence: Mapping[str, object],
         at: datetime,
     ) -> None:
-        """End the sub-step. A failure is also kept apart from it, because a retry overwrites it."""
+        """Record the sub-step's result. A failure is also stored separately, because a retry overwrites the row."""
         row = {"of_task": task_id, "of_node": name, "of_order": order, "at": at}
         ended = {"new_status": str(status), "new_desc": desc, "new_evidence": dict(evidence)}
         async with self._fenced() as connection:
@@ -182,7 +183,7 @@ class Journal:
         await self._write_rows(update(node).where(node.c.id == node_id).values(values))
 
     async def node_moved(self, moved: Node, access: str | None) -> None:
-        """Record the address of a node on its new host, and how to reach the cluster from now on."""
+        """Record a node's address on its new host, and the cluster's updated connection settings."""
         async with self._fenced() as connection:
             values = {"address": moved.address, "rest_url": moved.rest_url}
             await connection.execute(update(node).where(node.c.id == moved.id).values(values))
@@ -198,13 +199,14 @@ class Journal:
         cluster_image: tuple[str, str, str] | None = None,
         last_step: tuple[str, Mapping[str, object]] | None = None,
     ) -> None:
-        """End the task. `cluster_image`: the (image id, engine, version) that the cluster has from now on.
+        """Record the end of a task.
 
-        `last_step`: node and evidence of the last sub-step. It becomes SUCCESS in the same transaction, not before.
+        `cluster_image`: the cluster's new (image ID, engine, version).
+        `last_step`: the node and evidence of the final sub-step, which becomes SUCCESS in the same transaction.
         """
         async with self._fenced() as connection:
             await connection.execute(build_task_end(task_id, status, message, at))
-            if status is TaskStatus.SUCCESS:  # the task has their sum, and nobody will continue it
+            if status is TaskStatus.SUCCESS:  # The task row has the total, and no retry can follow.
                 await connection.execute(delete(recovery).where(recovery.c.task_id == task_id))
             if last_step is not None:
                 (name, evidence), last = last_step, SubStep.TASK_STATUS_UPDATE
@@ -218,24 +220,24 @@ class Journal:
 
     async def control(self, task_id: str) -> Control:
         for row in await fetch_rows(self._database, _CONTROL, {"of_task": task_id}):
-            rejected = row.rejected and not row.aborting  # an abort overtakes it
+            rejected = row.rejected and not row.aborting  # An abort takes precedence.
             return Control(row.aborting, row.paused, row.approved, policy_from(row.policy), rejected)
         raise FencedError(f"the task {task_id} and its cluster were deleted")
 
     async def mark_active(self, task_id: str) -> None:
-        """Record that the task works on a node again. Call this before you change anything."""
+        """Record that the task is working on a node again. Call this before making any change."""
         await self._control(task_id, None, at_rest=False, hold_until=None)
 
     async def prepared(self, task_id: str) -> None:
-        """Record that all hosts are prepared, and that no rule about them blocks."""
+        """Record that all hosts are prepared and have passed their checks."""
         await self._control(task_id, None, to_prepare=None)
 
     async def waiting(self, task_id: str, waits: Wait | None) -> None:
-        """Record why the task does not start the next node."""
+        """Record why the task is waiting before the next node."""
         await self._control(task_id, waits)
 
     async def rest(self, task_id: str, waits: Wait, *, pause: bool) -> None:
-        """Record that the task waits between two nodes. `pause`: until someone resumes it."""
+        """Record that the task is idle between two nodes. With `pause`, it waits until an operator resumes it."""
         paused = {"paused": True} if pause else {}
         await self._control(task_id, waits, at_rest=True, hold_until=waits.until, **paused)
 
@@ -261,12 +263,12 @@ class Journal:
         return tuple(sorted(set(await fetch_column(self._database, query))))
 
     async def add_recoveries(self, task_id: str, seen: Iterable[tuple[str, int]]) -> None:
-        """Count the bytes of recoveries. If a key comes again with more bytes, the larger number replaces the smaller.
+        """Record the bytes copied by shard recoveries, keeping the largest value reported for each key.
 
-        The engine reports all recoveries each time. We read the counted ones only once per lease, because no other
-        process can write them meanwhile.
+        The engine reports all recoveries on every poll. Stored values are read only once per lease, because no other
+        process can write them in the meantime.
         """
-        known = self._counted.pop(task_id, None)  # we put it back after a successful write
+        known = self._counted.pop(task_id, None)  # Cached again only after a successful write.
         async with self._fenced() as connection:
             if known is None:
                 rows = await connection.execute(
@@ -292,10 +294,10 @@ class Journal:
             )
         self._counted[task_id] = known
 
-    # the undo log
+    # Undo log
 
     async def add_change(self, task_id: str, kind: str, *, layer: str, key: str, before: str | None, ours: str) -> None:
-        """Record a change. Call this before you make it, so that a crash cannot hide it."""
+        """Add an entry to the undo log. Call this before making the change, so that a crash cannot lose it."""
         await self._write_rows(self._build_change(task_id, kind, layer=layer, key=key, before=before, ours=ours))
 
     def _build_change(self, task_id: str, kind: str, **values: object) -> Insert:
@@ -304,17 +306,17 @@ class Journal:
         return row.values({"layer": "", "key": "", "ours": "", "restored": False, "note": ""} | values)
 
     async def record_archived(self, task_id: str, layer: str, key: str, described: str) -> None:
-        """Record an archived setting with its value, before you remove it. There is nothing to revert."""
+        """Record an archived setting and its value before it is removed. The removal is never reverted."""
         row = self._build_change(task_id, _ARCHIVED, layer=layer, key=key[:_KEY_MAX], note=described, restored=True)
         await self._write_rows(row)
 
     async def archived(self, task_id: str) -> tuple[str, ...]:
-        """Return what `record_archived` has recorded for this task."""
+        """Return the descriptions of the archived settings that the task removed."""
         of_task = (setting_change.c.task_id == task_id, setting_change.c.kind == _ARCHIVED)
         return tuple(sorted(set(await fetch_column(self._database, select(setting_change.c.note).where(*of_task)))))
 
     async def open_changes(self) -> tuple[SettingChange, ...]:
-        """Return the changes of all tasks of this cluster that we must still revert, in the order to revert them."""
+        """Return the cluster's undo log entries that must still be reverted, from all tasks, newest first."""
         query = (
             select(setting_change)
             .where(setting_change.c.cluster_id == self.lease.cluster_id, setting_change.c.restored.is_(False))
@@ -323,7 +325,7 @@ class Journal:
         return tuple(from_row(SettingChange, row) for row in await fetch_rows(self._database, query))
 
     async def but_for_canary(self, changes: Sequence[SettingChange]) -> tuple[SettingChange, ...]:
-        """Return the changes without those that keep shards and clients away from a rejected canary."""
+        """Filter out the changes that keep shards and client traffic off a rejected canary."""
         if not changes:
             return ()
         query = select(setting_change.c.id).join(task, task.c.id == setting_change.c.task_id)
@@ -341,15 +343,15 @@ class Journal:
         )
 
     async def change_ours(self, change_id: int, ours: str) -> None:
-        """Record our new value of a changed key. Call this before you set it."""
+        """Record the new value of a setting in its undo log entry. Call this before applying the value."""
         await self._write_rows(update(setting_change).where(setting_change.c.id == change_id).values(ours=ours))
 
     async def change_before(self, change_id: int, before: str) -> None:
-        """Record a new value for the later revert."""
+        """Update the value that an undo log entry will restore."""
         await self._write_rows(update(setting_change).where(setting_change.c.id == change_id).values(before=before))
 
     async def disputed(self, task_id: str, key: str) -> bool:
-        """Return whether a note says that another client changed the key while the task used it."""
+        """Return whether the undo log shows that another client changed the setting during the task."""
         query = select(setting_change.c.id).where(
             setting_change.c.task_id == task_id, setting_change.c.key == key, setting_change.c.note != ""
         )
@@ -362,19 +364,19 @@ class Journal:
 
 
 def build_task_end(task_id: str | None, status: TaskStatus, message: str | None, at: datetime) -> Update:
-    """Return the statement that ends a task and its wait."""
+    """Return the statement that marks a task as ended and clears its wait reason."""
     ended = update(task).where(task.c.id == task_id).values(status=str(status), fail_message=message, ended_at=at)
     return ended.values(hold_until=None, waiting_for=None, revision=task.c.revision + 1)
 
 
 async def changes_of(database: Database, task_id: str) -> tuple[tuple[SettingChange, bool], ...]:
-    """Return the undo log of a task, oldest first, and for each change whether Shardlift has reverted it."""
+    """Return a task's undo log as (change, is restored) pairs, oldest first."""
     query = select(setting_change).where(setting_change.c.task_id == task_id).order_by(setting_change.c.id)
     return tuple((from_row(SettingChange, row), bool(row.restored)) for row in await fetch_rows(database, query))
 
 
 async def held_settings(database: Database) -> tuple[tuple[str, str, str], ...]:
-    """Return cluster, task and key of each cluster setting that Shardlift has changed and not restored."""
+    """Return (cluster ID, task ID, key) for each setting that Shardlift has changed and not yet restored."""
     query = select(setting_change.c.cluster_id, setting_change.c.task_id, setting_change.c.key).where(
         setting_change.c.restored.is_(False), setting_change.c.key != "", setting_change.c.kind != SPARE
     )

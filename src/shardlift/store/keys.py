@@ -1,11 +1,11 @@
-"""Access keys and agencies in the database. The transaction that writes a secret also encrypts it.
+"""Storage of access keys and agencies. Secrets are encrypted inside the transaction that writes them.
 
-A rotation of the master key first puts the new master key into the file, and then encrypts all secrets again in one
-transaction. So a new access key is either in the database before that, or encrypted with the new master key.
+Master key rotation first adds the new key to the file, then re-encrypts all secrets in one transaction. A new access
+key is therefore either stored before that transaction, or encrypted with the new master key.
 
-An older process on the same database does not know viewers' keys, and would take one for an ordinary key. So it must
-not recognise their secrets: the stored SK begins with a random text that the key's user lacks, and the stored digest of
-the token begins with a dash. Such a process can still revoke the key, and encrypt it again.
+An older process on the same database does not support read-only keys, and would treat one as a regular key. To keep it
+from accepting their secrets, the stored SK has a random prefix that the user does not know, and the stored token digest
+starts with a dash. An older process can still revoke and re-encrypt such a key.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ class NewSecrets:
 
 @dataclass(frozen=True, slots=True)
 class KeyRow:
-    """A stored key without its secrets. `previous_until`: until when the old secrets are valid after a rotation."""
+    """A stored access key without its secrets. After a rotation, the old secrets expire at `previous_until`."""
 
     ak: str
     project_id: str
@@ -61,9 +61,9 @@ class KeyRow:
 
 @dataclass(frozen=True, slots=True)
 class Key:
-    """An access key with its secrets. After a rotation, `previous_sk` counts until `previous_until`.
+    """An access key with its secrets. After a rotation, `previous_sk` is valid until `previous_until`.
 
-    Each secret has a token. The token's digest says which of the two secrets a client has used.
+    Each secret has a token, whose digest identifies which of the two secrets a client used.
     """
 
     ak: str
@@ -77,27 +77,27 @@ class Key:
     viewer: bool = False
 
     def sks(self, now: datetime) -> tuple[str, ...]:
-        """Return the secrets that count at `now`, the newest first."""
+        """Return the secret keys that are valid at `now`, newest first."""
         overlaps = self.previous_until is not None and now < self.previous_until
         return (self.sk, self.previous_sk) if overlaps and self.previous_sk is not None else (self.sk,)
 
 
 class KeyStore:
-    """Keys and agencies of all projects."""
+    """Storage for the access keys and agencies of all projects."""
 
     def __init__(self, database: Database, encryption: Encryption) -> None:
         self.database = database
         self.encryption = encryption
 
-    # keys
+    # Keys
 
     async def prepare(self) -> None:
-        """Create the master key if no secret needs one yet. Raises EncryptionError if one is missing."""
+        """Load the master key, creating it if there are no secrets yet. Raises EncryptionError if a key is missing."""
         async with self.database.read() as connection:
             self.encryption.prepare(await connection.run_sync(key_ids))
 
     async def check(self) -> int:
-        """Decrypt every secret once, to find a wrong master key at the start. Returns the number of keys."""
+        """Decrypt every access key to detect a wrong master key at startup. Return the number of access keys."""
         await self.prepare()
         rows = await fetch_rows(self.database, select(access_key))
         for row in rows:
@@ -105,7 +105,7 @@ class KeyStore:
         return len(rows)
 
     async def reencrypt(self) -> int:
-        """Encrypt every secret again with the first key of the file, in one transaction. Returns the number of keys."""
+        """Re-encrypt all secrets with the active master key in one transaction. Return the number of access keys."""
         async with self.database.write() as connection:
             rows = (await connection.execute(select(access_key))).all()
             for row in rows:
@@ -157,9 +157,9 @@ class KeyStore:
     async def add_first(
         self, project_id: str, project_name: str, new: NewSecrets, at: datetime, stage: Callable[[], None]
     ) -> bool:
-        """Write a project and its key, an administrator's, unless there is any project. Returns whether it did.
+        """Create the first project with an administrator key. Return False if a project already exists.
 
-        `stage` runs just before the commit, while no other process can write.
+        `stage` is called just before the commit, while no other process can write.
         """
         async with self.database.write() as connection:
             if await connection.scalar(select(project.c.id).limit(1)) is not None:
@@ -200,7 +200,7 @@ class KeyStore:
         return tuple(from_row(KeyRow, row) for row in await fetch_rows(self.database, query))
 
     async def rotate(self, new: NewSecrets, until: datetime, at: datetime, project_id: str | None) -> KeyRow:
-        """Give the key `new.ak` new secrets. The old ones stay valid until `until`. Even older ones end now."""
+        """Replace the secrets of the key `new.ak`. The previous ones expire at `until`, and older ones immediately."""
         async with self.database.write() as connection:
             self.encryption.prepare(await connection.run_sync(key_ids))
             row = await _one(connection, new.ak, project_id)
@@ -242,7 +242,10 @@ class KeyStore:
         return self._secrets(rows[0]) if rows else None
 
     async def find_token(self, token: str, at: datetime) -> tuple[Key, datetime | None] | None:
-        """Return the key, without secrets, of a token that counts at `at`, and when the token ends (None: never)."""
+        """Return the key (without secrets) and expiry time for a token, or None if it is not valid at `at`.
+
+        The expiry time is None if the token does not expire.
+        """
         digests = [_stored_digest(token, viewer=viewer) for viewer in (False, True)]
         query = select(access_key).where(
             or_(access_key.c.token_sha256.in_(digests), access_key.c.previous_token_sha256.in_(digests))
@@ -258,12 +261,12 @@ class KeyStore:
         return (found, row.previous_until) if at < row.previous_until else None
 
     async def used(self, ak: str, at: datetime, every: timedelta) -> None:
-        """Record that someone used the key, at most once per `every`."""
+        """Update the key's last-used time, at most once per `every`."""
         stale = or_(access_key.c.last_used_at.is_(None), access_key.c.last_used_at <= at - every)
         await write_rows(self.database, update(access_key).where(access_key.c.ak == ak, stale).values(last_used_at=at))
 
     async def forget_expired(self, at: datetime) -> None:
-        """Delete old secrets that are no longer valid."""
+        """Delete the previous secrets of rotated keys once they have expired."""
         cleared = update(access_key).values(previous_secret=None, previous_token_sha256=None, previous_until=None)
         await write_rows(self.database, cleared.where(access_key.c.previous_until <= at))
 
@@ -279,7 +282,7 @@ class KeyStore:
         previous_sk = None if row.previous_secret is None else self._opened(row, row.previous_secret)
         return from_row(Key, row, sk=sk, previous_sk=previous_sk)
 
-    # agencies
+    # Agencies
 
     async def add_agency(self, project_id: str, name: str, actions: tuple[str, ...], at: datetime) -> None:
         async with self.database.write() as connection:
@@ -303,7 +306,7 @@ class KeyStore:
             )
 
     async def agencies(self, project_id: str) -> dict[str, tuple[tuple[str, ...], datetime]]:
-        """Return (actions, time of creation) by name, sorted by name."""
+        """Return the actions and creation time of each agency in the project, keyed and sorted by name."""
         query = select(agency).where(agency.c.project_id == project_id).order_by(agency.c.name)
         return {row.name: (tuple(row.actions), row.created_at) for row in await fetch_rows(self.database, query)}
 
@@ -319,7 +322,7 @@ class KeyStore:
 
 
 def token_digest(token: str) -> str:
-    """Return the digest that we store instead of the token. A token has 256 random bits, so it needs no salt."""
+    """Return the digest that is stored instead of the token. Tokens have 256 random bits, so no salt is needed."""
     return hashlib.sha256(token.encode()).hexdigest()
 
 
@@ -329,7 +332,7 @@ def _stored_digest(token: str, *, viewer: bool) -> str:
 
 
 def _row(ak: str) -> str:
-    """Return the name of the row that the encryption binds a secret to."""
+    """Return the associated data that binds an encrypted secret to its access key."""
     return f"access_key/{ak}"
 
 

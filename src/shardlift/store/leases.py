@@ -1,13 +1,14 @@
-"""Cluster leases: at most one process acts on a cluster (invariant 2).
+"""Cluster leases, which ensure that at most one process acts on a cluster (invariant 2).
 
-The lease is in the row of the CLUSTER. If each task had one, two tasks could act on one cluster at once.
+The lease is stored in the cluster's row. With a lease per task, two tasks could act on one cluster concurrently.
 
-A claim increases the epoch. Each journal write checks the epoch, and before each effect the owner checks its own clock.
-The owner stops trusting the lease earlier than the row says, so two processes never both believe that they own it.
+Each claim increments the epoch. Every journal write checks the epoch, and the owner checks its own clock before every
+side effect. The owner stops trusting the lease before it expires, so two processes never both believe that they hold
+it.
 
-On a busy machine, a renewal can come later than that. SQLite can be read at any moment, so the owner then reads the row
-instead of its clock, and goes on. With PostgreSQL, the work pauses (`system.pausing`) until a renewal confirms the same
-epoch. If it cannot pause, it stops, and the runner or `despite_late_renewals` starts it again.
+On a busy machine, a renewal can arrive after that point. SQLite is always readable, so the owner then checks the row
+instead of its clock, and continues. With PostgreSQL, the work pauses (`system.pausing`) until a renewal confirms the
+same epoch. Work that cannot pause is stopped, and the runner or `despite_late_renewals` restarts it.
 """
 
 from __future__ import annotations
@@ -32,18 +33,18 @@ from shardlift.system.clock import Clock
 from shardlift.system.pausing import Gate, can_pause, enable_pausing, pass_gate, ungated_context
 
 _log = structlog.get_logger(__name__)
-# The owner trusts its lease only for this share of the time, because clocks can run at different speeds.
+# The owner trusts its lease for only this fraction of its duration, to allow for clock drift.
 _TRUSTED = 0.75
-# Work pauses earlier by this share, so that code which has just resumed still passes its `Lease.check`.
+# Work pauses earlier by this fraction, so that code that has just resumed still passes `Lease.check`.
 _PAUSE_MARGIN = 0.125
-# The process counts as overloaded for so long after a late renewal.
+# How long the process counts as overloaded after a late renewal.
 _OVERLOADED_S = 30.0
-# While its renewal is late, the owner reads the row this often. Whoever takes such a lease waits until it has done so.
+# How often an owner with a late renewal polls the row, and how long a new owner waits for it to notice the takeover.
 _LATE_LOOK_S, _TAKEOVER_WAIT_S = 0.1, 0.5
 _RELEASED_S, _CLAIM_POLL_S = 3.0, 0.5
-_GIVEN_WAY_S = 40.0  # until a comparison has removed its sandbox
-_SHORTEST_S = 1e-6  # of a wait; a shorter one is a rounding error, and lets no virtual time pass
-_LATE_MAX = 4  # times that one request begins again
+_GIVEN_WAY_S = 40.0  # Time for a preempted comparison to remove its sandbox.
+_SHORTEST_S = 1e-6  # A shorter wait is a rounding error, and would not advance virtual time.
+_LATE_MAX = 4  # Retries per request.
 _STILL_OURS = "SELECT 1 FROM cluster WHERE id = :id AND epoch = :epoch AND lease_owner = :owner AND lease_until > 0"
 
 _T = TypeVar("_T")
@@ -51,11 +52,12 @@ _T = TypeVar("_T")
 
 @dataclass(frozen=True, slots=True)
 class Work:
-    """Clusters with a free lease and some work to do now, the oldest task first.
+    """The clusters that have pending work and an available lease, oldest task first.
 
-    `interrupted`: a process had begun to work on a node. `next_end_s`: when the first lease of another process ends
-    unless it is renewed, by the clock's `elapsed_s`. `with_job`: those on which a job is due.
-    `unstarted`: those whose only work is a task in which no sub-step has started.
+    `interrupted`: clusters where a process had started work on a node.
+    `next_end_s`: when the next lease of another process expires unless renewed, in the clock's `elapsed_s`.
+    `with_job`: clusters with a job that is due.
+    `unstarted`: clusters whose only work is a task with no started sub-step.
     """
 
     interrupted: tuple[str, ...]
@@ -67,23 +69,27 @@ class Work:
 
 @dataclass(frozen=True, slots=True)
 class _Sighting:
-    """A lease (owner, epoch, end) that has not changed since `since_s`, by our clock's `elapsed_s`."""
+    """A lease's (owner, epoch, expiry), observed unchanged since `since_s` on the local monotonic clock."""
 
     mark: tuple[str | None, int, float]
     since_s: float
 
 
 class LateRenewalError(FencedError):
-    """The work has stopped because a renewal was late. As far as we know, nobody else has taken the lease."""
+    """Raised when work stops because a lease renewal was late, although no takeover has been detected."""
 
 
 @dataclass(slots=True)
 class Lease:
-    """The lease on one cluster. `trusted_until_s`: by the clock's `elapsed_s`; each renewal extends it.
+    """The lease on one cluster.
 
-    `wait_s`: for how long the former owner may still act. `still_ours`: reads the row, without waiting.
-    `lost`: it allows no effect any more. `taken`: the row has shown that it is not ours.
-    `over`: its owner has finished, so a failed renewal stops nobody. `gate`: pauses the work; None if it cannot.
+    `trusted_until_s`: the local deadline, in the clock's `elapsed_s`. Each renewal extends it.
+    `wait_s`: how long the previous owner may still be acting.
+    `still_ours`: checks ownership in the database without blocking.
+    `lost`: no further side effects are allowed.
+    `taken`: the database has shown that this process no longer owns it.
+    `over`: the owner has finished, so a failed renewal cancels nothing.
+    `gate`: pauses the work, or None if it cannot be paused.
     """
 
     cluster_id: str
@@ -104,18 +110,18 @@ class Lease:
         return self.gate is not None and not self.lost and late_s < self.gate.pause_limit_s
 
     def certain(self) -> bool:
-        """Return whether no other process can have the lease now."""
+        """Return whether this process is certain to still hold the lease."""
         if self.lost:
             return False
         return self.clock.elapsed_s() < self.trusted_until_s or (self.still_ours is not None and self.still_ours())
 
     def check(self) -> None:
-        """Raise FencedError if another process may have the lease. Call this before each effect."""
+        """Raise FencedError if another process may hold the lease. Call this before each side effect."""
         if not self.certain():
             raise self.error()
 
     def error(self) -> FencedError:
-        """Return why the work has stopped."""
+        """Return the exception that explains why the lease was lost."""
         lost = f"this process lost the lease on cluster {self.cluster_id}"
         if self.taken:
             remedy = "wait until that process has finished, then try again"
@@ -125,16 +131,16 @@ class Lease:
 
 
 Held = Callable[[str], AbstractAsyncContextManager[Lease]]
-"""`Leases.held`."""
+"""The signature of `Leases.held`."""
 
 
 async def despite_late_renewals(work: Callable[[], Awaitable[_T]]) -> _T:
-    """Do work that takes a lease, and begin it again if a late renewal or a stalled database has stopped it.
+    """Run a function that acquires a lease, retrying after a late renewal or a database stall.
 
-    It must bear being repeated.
+    The function must be safe to repeat.
     """
     late, stalled_s = 0, math.inf
-    while True:  # ends after so many late renewals, or so long a stall
+    while True:  # Bounded by the number of late renewals and the stall timeout.
         try:
             return await work()
         except (LateRenewalError, StalledError) as error:
@@ -147,9 +153,9 @@ async def despite_late_renewals(work: Callable[[], Awaitable[_T]]) -> _T:
 
 
 class Leases:
-    """Claims, renewals and releases of one process, known as `owner`.
+    """The manager that claims, renews and releases leases for the process identified by `owner`.
 
-    `sites`: it only finds work on clusters of these sites; None for all.
+    `sites` limits the search for work to clusters in those sites. None means all sites.
     """
 
     def __init__(
@@ -186,20 +192,20 @@ class Leases:
         return self._clock.elapsed_s() >= lease.trusted_until_s - self._lease_s * _PAUSE_MARGIN
 
     async def claimable(self) -> tuple[str, ...]:
-        """Return the clusters with a free lease and some work to do now."""
+        """Return the IDs of clusters that have pending work and an available lease."""
         work = await self.work()
         return (*work.interrupted, *work.others)
 
     async def work(self, kinds: Collection[str] | None = None) -> Work:
-        """Look for work: a RUNNING task whose turn it is (`TURNS`), a change to revert, or a due job of these kinds.
+        """Find clusters with a runnable task (`TURNS`), a change to revert, or a due job of the given kinds.
 
-        While a task is paused or waits, its changes stay.
+        The changes of a paused or waiting task are not reverted.
         """
         now = self._clock.now()
         values = {**turn_time(now), **due_values(now, kinds, self.owner), "project_max": self._project_max}
         async with self._database.read(urgent=True) as connection:
             rows = (await connection.execute(self._with_work, values)).all()
-        # Keep the sightings of other clusters: `claim` may wait for a dead owner's lease meanwhile.
+        # Keep the observations of other clusters, because `claim` may be waiting for a dead owner's lease to expire.
         self._seen |= {row.id: self._sighting(row) for row in rows}
         free = {row.id: row.begun for row in rows if self._free(row)}
         held = [self._seen[row.id].since_s for row in rows if row.id not in free]
@@ -212,14 +218,14 @@ class Leases:
         )
 
     async def claim(self, cluster_id: str) -> Lease | None:
-        """Take the lease if it is free or has ended. None if another process has it, or if the cluster is deleted.
+        """Acquire a released or expired lease. Return None if it is held, or if the cluster was deleted.
 
-        If the owner is dead, its lease ends, so a caller that tries again and again gets it.
+        The lease of a dead owner eventually expires, so a caller that keeps retrying will get it.
         """
         return next(iter(await self.claim_all([cluster_id])), None)
 
     async def claim_all(self, cluster_ids: Sequence[str]) -> list[Lease]:
-        """Take, in one transaction, those of the leases that `claim` would get."""
+        """Acquire all available leases for the given clusters in one transaction."""
         before_s = self._clock.elapsed_s()
         query = select(*LEASE_COLUMNS).where(cluster.c.id.in_(cluster_ids)).order_by(cluster.c.id).with_for_update()
         async with self._database.write(alone=False, urgent=True) as connection:
@@ -248,15 +254,15 @@ class Leases:
         return before if before is not None and before.mark == mark else _Sighting(mark, self._clock.elapsed_s())
 
     def _free(self, row: Any) -> bool:
-        """Return whether the owner has released the lease, or has not renewed it for its whole length.
+        """Return whether the lease was released, or has not been renewed for its full duration.
 
-        We measure this by our own elapsed time, not by the wall time in the row, because the clocks of two machines
-        differ, and people set them. If only this machine uses the database, wall time decides about a cluster that we
-        see for the first time. Then we wait for twice the length.
+        This uses local elapsed time instead of the wall-clock time in the row, because clocks differ between machines
+        and can be adjusted. The exception is a lease seen for the first time in a database that is not shared: it
+        expires by the wall clock, after twice its duration.
         """
         if row.lease_until == 0:
             return True
-        if row.id in self._kept:  # other work of this process has it, and only its renewal is late
+        if row.id in self._kept:  # This process still holds it; the renewal is just late.
             return False
         seen = self._seen.get(row.id)
         if seen is None:
@@ -265,13 +271,13 @@ class Leases:
         return same and self._clock.elapsed_s() - seen.since_s >= self._lease_s
 
     async def renew(self, *leases: Lease) -> None:
-        """Extend the leases, all in one transaction. Marks those as lost whose row has another epoch or owner."""
+        """Renew leases in one transaction. A lease whose epoch or owner has changed is marked as lost."""
         epochs = {lease.cluster_id: lease.epoch for lease in leases}
         mine = (cluster.c.id.in_(epochs), cluster.c.lease_owner == self.owner)
         # Read the clock before the write, so that a slow renewal does not make the leases look longer than they are.
         before_s = self._clock.elapsed_s()
         async with self._database.write(alone=False, urgent=True) as connection:
-            # Journal writes may go on meanwhile, but claims wait.
+            # This lock blocks claims, but not journal writes.
             query = select(cluster.c.id, cluster.c.epoch).where(*mine).order_by(cluster.c.id)
             rows = (await connection.execute(query.with_for_update(key_share=True))).all()
             ours = [row.id for row in rows if row.epoch == epochs[row.id]]
@@ -291,13 +297,13 @@ class Leases:
                 lease.gate.wake()
 
     async def wait_for(self, cluster_id: str) -> Lease | None:
-        """Claim the lease, and wait long enough for that of a killed process to end. None if its holder is alive.
+        """Acquire a lease, waiting long enough for a dead owner's lease to expire. Return None if the owner is alive.
 
-        A comparison that holds it gives way.
+        A comparison that holds the lease is preempted.
         """
         end_s = self._clock.elapsed_s() + self._lease_s + _RELEASED_S
         mark: int | None = None
-        while True:  # ends by the clock
+        while True:  # Bounded by the deadline.
             lease = await self.claim(cluster_id)
             if lease is None and mark is None and await give_way(self._database, cluster_id, self._clock.now()):
                 end_s += _GIVEN_WAY_S
@@ -308,7 +314,7 @@ class Leases:
 
     @asynccontextmanager
     async def held(self, cluster_id: str) -> AsyncIterator[Lease]:
-        """Hold the lease while the body runs, for a request. Raises BusyError if other work keeps it."""
+        """Acquire a lease and hold it for the duration of the `with` block. Raises BusyError if it is unavailable."""
         lease = await self.wait_for(cluster_id)
         if lease is None:
             raise BusyError(
@@ -322,10 +328,10 @@ class Leases:
 
     @asynccontextmanager
     async def kept(self, lease: Lease, renew_s: float, *, pause_max_s: float = math.inf) -> AsyncIterator[Lease]:
-        """Renew the lease every `renew_s` while the body runs, and release it at the end.
+        """Renew a lease every `renew_s` seconds during the `with` block, and release it on exit.
 
-        If the lease is lost, this cancels the body and raises FencedError. Before a body deletes the cluster itself, it
-        must set `over`. `pause_max_s`: how long a paused body waits for the database.
+        If the lease is lost, the block is canceled and FencedError is raised. A block that deletes the cluster must set
+        `over` first. `pause_max_s` limits how long a paused block waits for the database.
         """
         body = asyncio.current_task()
         assert body is not None, "a coroutine runs in a task"
@@ -342,7 +348,7 @@ class Leases:
                 await pass_gate()  # the claim itself may have been slow
                 yield lease
         except asyncio.CancelledError:
-            if not lease.lost or body.uncancel():  # somebody else has ended the body
+            if not lease.lost or body.uncancel():  # Canceled for another reason.
                 raise
         else:
             return
@@ -350,9 +356,9 @@ class Leases:
             lease.over = True
             watching.cancel()
             if lease.gate is not None and self._is_late(lease):
-                lease.gate.revoke()  # tasks that the body has left behind must not run now
+                lease.gate.revoke()  # Stop any asyncio tasks that the block left behind.
             await self._end(lease)
-        raise lease.error()  # only the release has shown whether the lease was taken
+        raise lease.error()  # Raised last, because only the release reveals a takeover.
 
     def _create_gate(self, lease: Lease, body: asyncio.Task[Any]) -> Gate | None:
         if not self._database.shared or not can_pause():
@@ -368,8 +374,8 @@ class Leases:
         return bool(self._database.peek(_STILL_OURS, values))
 
     async def _watch(self, lease: Lease, body: asyncio.Task[Any], pause_max_s: float) -> None:
-        """End the body as soon as its lease is in doubt, also while a renewal hangs, unless it can stay paused."""
-        paused_s = 0.0  # counts polls, and so excludes a suspension of the whole process
+        """Cancel the work as soon as its lease is uncertain, even during a hung renewal, unless it can stay paused."""
+        paused_s = 0.0  # Counted in polls, to exclude time during which the process was suspended.
         while lease.certain() or (lease.may_pause() and paused_s < pause_max_s):
             left_s = lease.trusted_until_s - self._clock.elapsed_s()
             paused_s = 0.0 if left_s > 0 else paused_s + _LATE_LOOK_S
@@ -383,11 +389,11 @@ class Leases:
             renewing.cancel()
             with suppress(asyncio.CancelledError):
                 await renewing
-        with suppress(ShardliftError):  # then the lease ends by itself
+        with suppress(ShardliftError):  # On failure, the lease simply expires.
             await self.release(lease)
 
     async def _renew_kept(self, renew_s: float) -> None:
-        """Renew all leases that are kept. The bodies of lost ones end."""
+        """Periodically renew all held leases, and cancel the work of those that are lost."""
         begun_s = self._clock.elapsed_s()
         while True:
             # After a slow renewal, the next one is due immediately.
@@ -396,14 +402,14 @@ class Leases:
             kept = [lease for lease, _ in self._kept.values()]
             try:
                 await self.renew(*kept)
-            except Exception as error:  # noqa: BLE001  (the next try may succeed; otherwise, the leases end)
+            except Exception as error:  # noqa: BLE001  (the next attempt may succeed; if not, leases expire)
                 _log.warning("leases not renewed", clusters=len(kept), error=str(error))
             for lease, body in list(self._kept.values()):
                 if lease.lost:
                     self._stop(lease, body)
 
     def _stop(self, lease: Lease, body: asyncio.Task[Any]) -> None:
-        """End the body of a lost lease, once."""
+        """Mark a lease as lost and cancel its work. Repeated calls have no effect."""
         if not lease.over:
             lease.lost = lease.over = True
             self._forget(lease)
@@ -416,7 +422,7 @@ class Leases:
             del self._kept[lease.cluster_id]
 
     async def release(self, lease: Lease) -> None:
-        """Release the lease if it is still ours."""
+        """Release the lease if this process still holds it."""
         lease.lost = True
         async with self._database.write(alone=False) as connection:
             released = await connection.execute(
@@ -435,9 +441,9 @@ class Leases:
         return owner
 
     async def reap(self, prefix: str) -> None:
-        """Release the leases of all owners whose name starts with `prefix`. The caller knows that they are dead.
+        """Release the leases of all owners whose name starts with `prefix`. These owners must be dead.
 
-        `serve` calls this when it has the lock of its home: this lock proves that the former server has ended.
+        `serve` calls this after locking its state directory, which proves that the previous server has exited.
         """
         async with self._database.write(alone=False) as connection:
             await connection.execute(

@@ -1,4 +1,4 @@
-"""Messages about tasks in the database. The row comes first, so a message is neither lost nor sent for each restart."""
+"""The outbox for task notifications. Each is stored before it is sent, so restarts neither lose nor repeat it."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from shardlift.store.tables import notice
 
 @dataclass(frozen=True, slots=True)
 class NoticeRow:
-    """A message. `event` names what has happened to the task, `channel` where the message goes."""
+    """A stored notification about a task event, for one delivery channel."""
 
     task_id: str
     event: str
@@ -32,7 +32,7 @@ class NoticeStore:
         self._database = database
 
     async def add(self, rows: list[NoticeRow]) -> None:
-        """Write the messages that are new. Each event of a task has one for each channel."""
+        """Store notifications that do not exist yet. There is one per task, event and channel."""
         async with self._database.write() as connection:
             for row in rows:
                 same = (notice.c.task_id == row.task_id, notice.c.event == row.event, notice.c.channel == row.channel)
@@ -40,18 +40,18 @@ class NoticeStore:
                     await connection.execute(insert(notice).values(asdict(row)))
 
     async def known(self, task_ids: list[str]) -> set[tuple[str, str]]:
-        """Return task and event of the messages about these tasks."""
+        """Return the (task ID, event) pairs that already have a notification, for the given tasks."""
         query = select(notice.c.task_id, notice.c.event).where(notice.c.task_id.in_(task_ids))
         return {(row.task_id, row.event) for row in await fetch_rows(self._database, query)}
 
     async def due(self, now: datetime, channel: str) -> list[NoticeRow]:
-        """Return the messages to send now to this channel, oldest first."""
+        """Return up to 100 notifications that are due for a channel, oldest first."""
         due = (notice.c.next_at <= now, notice.c.channel == channel)
         query = select(notice).where(*due).order_by(notice.c.created_at).limit(100)
         return [from_row(NoticeRow, row) for row in await fetch_rows(self._database, query)]
 
     async def tried(self, row: NoticeRow, next_at: datetime | None) -> None:
-        """Record an attempt. `next_at`: None if it was the last one."""
+        """Record a delivery attempt. `next_at` is the time of the retry, or None if there is none."""
         same = (notice.c.task_id == row.task_id, notice.c.event == row.event, notice.c.channel == row.channel)
         await write_rows(self._database, update(notice).where(*same).values(attempts=row.attempts + 1, next_at=next_at))
 

@@ -1,4 +1,4 @@
-"""PostgreSQL: for the processes of several machines. `SHARDLIFT_DATABASE_URL` names the database."""
+"""The PostgreSQL backend, for deployments on several machines. It is configured by `SHARDLIFT_DATABASE_URL`."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from shardlift.system.pausing import ungated
 
 _log = structlog.get_logger(__name__)
 
-# Both sides notice within seconds that the other one is gone.
+# Both sides detect a dead connection within seconds.
 _CONNECTION = {
     "application_name": "shardlift",
     "connect_timeout": 5,
@@ -39,7 +39,7 @@ _CONNECTION = {
     # After a switchover, the old server may accept connections, but no writes.
     "target_session_attrs": "read-write",
 }
-# For reads. On a busy machine, a process may need seconds for the rows that it has got, and it holds up nobody.
+# Session defaults, suitable for reads. A busy process may need seconds to handle its rows, but blocks no one meanwhile.
 _SESSION = {
     "idle_in_transaction_session_timeout": "60s",
     "tcp_keepalives_idle": "5",
@@ -48,19 +48,19 @@ _SESSION = {
     "tcp_user_timeout": "10s",
 }
 _LOCK_TIMEOUT_S = 5
-# The longest time for one transaction. A firewall or a frozen server can keep a connection open without an answer.
+# The transaction timeout. A firewall or a frozen server can keep a connection open without responding.
 _ANSWER_S = 15
 _MIGRATION_TIMEOUT_S = 30
-# While a change of the schema waits for a table, everybody else waits, too. Leases must not end meanwhile.
+# While a migration waits for a table lock, all other queries wait too. Keep this short, so that leases do not expire.
 _TABLE_TIMEOUT_S = 1
-# Connections that stay open: for usual work, and for urgent work (one for leases, one for the search for work). Each
-# pool may open a few more for a moment. Together with those that listen and hold locks, a process uses up to 25.
+# Pool sizes for regular and urgent work (one connection for leases, one to find work), and the overflow of each pool.
+# Including the connections that listen and hold locks, a process uses up to 25.
 _POOL, _URGENT_POOL, _MORE = 10, 2, 5
 _AGAIN_S = 1.0
 _PING_S = 2.0
-# While we cannot hear of the changes of others, we look this often.
+# The polling interval while change notifications are unavailable.
 _DEAF_S = 0.5
-# Advisory locks of Shardlift: (this number, which one).
+# Shardlift's advisory locks are identified by (this namespace, lock number).
 _LOCKS = 7_431_188
 _WRITING, _MIGRATING = 1, 2
 _NAMED_LOCKS = _LOCKS + 1
@@ -68,21 +68,24 @@ _HOLDERS = """
     SELECT pid FROM pg_locks JOIN pg_database ON pg_database.oid = database AND datname = current_database()
     WHERE locktype = 'advisory' AND granted AND objsubid = 2 AND classid = %s::oid AND objid = hashtext(%s)::oid
 """
-# How long we wait for the end of other connections, in tenths of a second.
+# How long to wait for other connections to close, in tenths of a second.
 _LEAVE_TRIES = 50
 _OTHERS = (
     "SELECT DISTINCT coalesce(host(client_addr), 'this one') FROM pg_stat_activity WHERE datname = current_database()"
     " AND application_name = current_setting('application_name') AND pid <> pg_backend_pid()"
 )
-# A process that freezes while it writes must not stop the others for longer than their leases last.
+# A process that freezes during a write must not block the others for longer than their leases last.
 _WRITE_ROWS = "SELECT pg_notify('shardlift', %s), set_config('idle_in_transaction_session_timeout', '4s', true)"
-# Requests write alone. They wait for a stall to pass, because nobody would repeat them.
+# Requests write exclusively. They wait out a stall, because nothing would retry them.
 _PATIENT = f"set_config('lock_timeout', '{STALL_S:.0f}s', true)"
 _WRITE = f"{_WRITE_ROWS}, {_PATIENT}, pg_advisory_xact_lock({_LOCKS}, {_WRITING})"
 
 
 def parameters(url: str) -> str:
-    """Return the URL's connection parameters, with our defaults. Raises UsageError without the password."""
+    """Convert a URL to a libpq connection string with Shardlift's defaults.
+
+    Raises UsageError for an invalid URL. The message omits the URL, which can contain a password.
+    """
     try:
         given = conninfo_to_dict(url)
     except psycopg.ProgrammingError:
@@ -90,11 +93,11 @@ def parameters(url: str) -> str:
             "SHARDLIFT_DATABASE_URL is not a PostgreSQL URL",
             remedy="write it as postgresql://USER:PASSWORD@HOST:5432/DATABASE",
         ) from None
-    return make_conninfo("", **{**_CONNECTION, **given})  # type: ignore[arg-type]  # libpq's own
+    return make_conninfo("", **{**_CONNECTION, **given})  # type: ignore[arg-type]  # libpq parameters
 
 
 def _session(lock_timeout_s: float) -> str:
-    """Return the statement that begins a session. Poolers refuse the same settings as parameters of the connection."""
+    """Return the SQL that configures a session. Poolers reject these settings as connection parameters."""
     settings = _SESSION | {"lock_timeout": f"{lock_timeout_s:.0f}s"}
     return "SELECT " + ", ".join(f"set_config('{name}', '{value}', false)" for name, value in settings.items())
 
@@ -109,7 +112,7 @@ def _synchronous(
 
 
 async def open_connection(url: str, *, autocommit: bool = False) -> psycopg.AsyncConnection[Any]:
-    """Open a connection with our time limits. One statement after the other, as `_Cursor` explains."""
+    """Open an async connection with Shardlift's timeouts and without pipelining (see `_Cursor`)."""
     connection = await psycopg.AsyncConnection.connect(parameters(url), autocommit=True, cursor_factory=_Cursor)
     await connection.execute(_session(_LOCK_TIMEOUT_S))
     await connection.set_autocommit(autocommit)
@@ -117,7 +120,7 @@ async def open_connection(url: str, *, autocommit: bool = False) -> psycopg.Asyn
 
 
 def require_sessions(one: psycopg.Connection[Any], other: psycopg.Connection[Any]) -> None:
-    """Raise UsageError if two connections share a session. Then no lock would hold, and no change would be heard of."""
+    """Raise UsageError if two connections share a server session, which would break locks and notifications."""
     sessions = [connection.execute("SELECT pg_backend_pid()").fetchone() for connection in (one, other, one)]
     if sessions[0] != sessions[2] or sessions[0] == sessions[1]:
         raise UsageError(
@@ -128,10 +131,10 @@ def require_sessions(one: psycopg.Connection[Any], other: psycopg.Connection[Any
 
 
 class _Cursor(psycopg.AsyncCursor[Any]):
-    """Executes the statements of `executemany` one by one.
+    """A cursor that runs the statements of `executemany` one by one.
 
-    psycopg would send them as a pipeline. If a process freezes within a pipeline, PostgreSQL does not count it as idle,
-    never ends its transaction, and so keeps the cluster locked.
+    psycopg would send them as a pipeline. If a process freezes inside a pipeline, PostgreSQL does not consider it idle
+    and never ends its transaction, so the cluster stays locked.
     """
 
     async def executemany(self, query: Any, params_seq: Iterable[Any], *, returning: bool = False) -> None:
@@ -141,7 +144,7 @@ class _Cursor(psycopg.AsyncCursor[Any]):
 
 
 class PostgresqlDatabase(Database):
-    """A database that all processes reach by TCP. Each commit notifies the others (LISTEN/NOTIFY).
+    """A PostgreSQL database shared between processes, which notify each other of commits with LISTEN/NOTIFY.
 
     A transaction is never paused (`ungated`), because its locks and its connection could block the lease renewal.
     """
@@ -158,11 +161,11 @@ class PostgresqlDatabase(Database):
         self._url = url
         self._name = uuid.uuid4().hex
         self._mark = 0
-        self._hears = alone  # then there is nobody to hear of
+        self._hears = alone  # A single process needs no notifications.
         self._listening: asyncio.Task[None] | None = None
 
     def listen(self) -> None:
-        """Begin to hear of the commits of others."""
+        """Start listening for commit notifications from other processes."""
         self._listening = asyncio.create_task(self._listen())
 
     @asynccontextmanager
@@ -190,7 +193,7 @@ class PostgresqlDatabase(Database):
             return await super().wait_change(seen, timeout_s)
 
     def mark(self) -> int:
-        """Return the number of changes that we know of. While we cannot hear of others, each call counts as one."""
+        """Return the number of known changes. While notifications are unavailable, every call counts as a change."""
         if not self._hears:
             self._mark += 1
         return self._mark
@@ -201,7 +204,7 @@ class PostgresqlDatabase(Database):
                 async with await open_connection(self._url, autocommit=True) as connection:
                     await connection.execute("LISTEN shardlift")
                     self._hears = True
-                    self._mark += 1  # we may have missed some
+                    self._mark += 1  # Notifications may have been missed.
                     async for notification in connection.notifies():
                         if notification.payload != self._name:
                             self._mark += 1
@@ -217,7 +220,10 @@ class PostgresqlDatabase(Database):
             return list((await connection.execute(text(statement), dict(values))).all())
 
     async def purge(self) -> None:
-        """Rewrite the tables with secrets. The log of PostgreSQL and its backups keep old data for as long as usual."""
+        """Rewrite the key and cluster tables, which hold secrets.
+
+        PostgreSQL's WAL and backups still retain old data.
+        """
         with _StoreErrors():
             async with await open_connection(self._url, autocommit=True) as connection:
                 await connection.execute("VACUUM FULL access_key")
@@ -227,8 +233,8 @@ class PostgresqlDatabase(Database):
     async def only_one(self, name: str) -> AsyncIterator[None]:
         with _StoreErrors():
             async with await open_connection(self._url, autocommit=True) as connection:
-                # A statement that waits for the lock would keep VACUUM from removing old rows, for days.
-                while not await _taken(connection, name):  # noqa: ASYNC110  (nobody reports its end)
+                # Poll, because a statement that waits for the lock could block VACUUM for days.
+                while not await _taken(connection, name):  # noqa: ASYNC110  (no event to wait for)
                     await asyncio.sleep(_AGAIN_S)
                 async with _until_lost(connection):
                     yield
@@ -249,14 +255,14 @@ class PostgresqlDatabase(Database):
 
 
 async def _taken(connection: psycopg.AsyncConnection[Any], name: str) -> bool:
-    """Try to take the lock of this name."""
+    """Try to acquire the named advisory lock, and return whether that succeeded."""
     tried = await connection.execute("SELECT pg_try_advisory_lock(%s, hashtext(%s))", (_NAMED_LOCKS, name))
     return await tried.fetchone() == (True,)
 
 
 @asynccontextmanager
 async def _until_lost(connection: psycopg.AsyncConnection[Any]) -> AsyncIterator[None]:
-    """Cancel the body when the connection ends, because its lock ends with it. Raises StoreError then."""
+    """Cancel the `with` block and raise StoreError if the connection, and therefore its lock, is lost."""
     body = asyncio.current_task()
     assert body is not None, "a coroutine runs in a task"
 
@@ -272,7 +278,7 @@ async def _until_lost(connection: psycopg.AsyncConnection[Any]) -> AsyncIterator
     try:
         yield
     except asyncio.CancelledError:
-        if not pinging.done() or body.uncancel():  # somebody else has ended the body, too
+        if not pinging.done() or body.uncancel():  # Also canceled for another reason.
             raise
         raise StoreError("the database connection was closed", remedy=_REMEDY) from None
     finally:
@@ -285,7 +291,7 @@ _REMEDY = "check that PostgreSQL is running and that SHARDLIFT_DATABASE_URL is c
 
 
 class _StoreErrors:
-    """Turn errors of PostgreSQL into StoreError with a remedy."""
+    """A context manager that converts PostgreSQL errors to StoreError with a remedy."""
 
     def __enter__(self) -> None:
         return None
@@ -309,15 +315,15 @@ class _StoreErrors:
 
 
 def _sentence(error: Exception) -> str:
-    """Return the first line of the message. The others show the statement."""
+    """Return the first line of an error message, omitting the SQL statement that follows."""
     return str(error).partition("\n")[0] or type(error).__name__
 
 
 @contextmanager
 def transaction(url: str, *, alone: bool = False) -> Iterator[Connection]:
-    """Run one long transaction that sees the data of one moment, for `store.copying`.
+    """Open a long transaction with a consistent view of the data, for `store.copying`.
 
-    `alone`: it may write. Raises BusyError if another process of Shardlift uses the database, and keeps others out.
+    With `alone`, it can write and locks out other Shardlift processes. Raises BusyError if any are connected.
     """
     migrate(url)
     engine = create_engine("postgresql+psycopg://", creator=lambda: _synchronous(url), poolclass=NullPool)
@@ -325,7 +331,7 @@ def transaction(url: str, *, alone: bool = False) -> Iterator[Connection]:
     with _StoreErrors(), engine.connect().execution_options(**options) as connection, connection.begin():
         connection.exec_driver_sql("SET LOCAL idle_in_transaction_session_timeout = 0")
         if alone:
-            # Each process reads this table when it begins, so a new one waits for the end of this transaction.
+            # Every process reads this table at startup, so new ones wait until this transaction ends.
             connection.exec_driver_sql("LOCK TABLE alembic_version")
             _require_alone(connection)
         yield connection
@@ -333,10 +339,10 @@ def transaction(url: str, *, alone: bool = False) -> Iterator[Connection]:
 
 @contextmanager
 def new_database(url: str) -> Iterator[Connection]:
-    """Fill an empty database in one transaction. Raises UsageError if it has rows."""
+    """Open a transaction for populating an empty database. Raises UsageError if it is not empty."""
     with transaction(url, alone=True) as connection:
         for table in metadata.sorted_tables:
-            # A new database has the first rows of `audit_chain`.
+            # A new database already has seed rows in `audit_chain`.
             if table is not audit_chain and connection.execute(select(table).limit(1)).first() is not None:
                 raise UsageError(
                     f"the PostgreSQL database is not empty: its table {table.name} has rows",
@@ -347,14 +353,14 @@ def new_database(url: str) -> Iterator[Connection]:
         yield connection
         for table in metadata.sorted_tables:
             column = table.autoincrement_column
-            if column is not None:  # new rows need higher ids
+            if column is not None:  # Advance the sequence past the copied IDs.
                 sequence = func.pg_get_serial_sequence(table.name, column.name)
                 connection.execute(select(func.setval(sequence, func.coalesce(func.max(column), 0) + 1, False)))
 
 
 @contextmanager
 def last_use(url: str, home: Path) -> Iterator[Connection]:
-    """Read the database, and let `migrate` refuse it afterwards, because its content is in the home then."""
+    """Open a transaction for the copy to SQLite, then mark the database so that `migrate` refuses it."""
     with transaction(url, alone=True) as connection:
         yield connection
         connection.exec_driver_sql("CREATE TABLE copied_to_sqlite (home text)")
@@ -362,7 +368,7 @@ def last_use(url: str, home: Path) -> Iterator[Connection]:
 
 
 def _require_alone(connection: Connection) -> None:
-    """Raise BusyError if other connections of Shardlift stay open. Those of an ended process go within moments."""
+    """Raise BusyError if other Shardlift connections remain after a short grace period for exiting processes."""
     others = connection.exec_driver_sql(_OTHERS).scalars().all()
     for _ in range(_LEAVE_TRIES):
         if not others:
@@ -376,7 +382,7 @@ def _require_alone(connection: Connection) -> None:
 
 
 def _require_in_use(connection: psycopg.Connection[Any]) -> None:
-    """Raise UsageError if `last_use` has ended the use of this database."""
+    """Raise UsageError if the contents of this database have been moved to SQLite."""
     if connection.execute("SELECT to_regclass('copied_to_sqlite')").fetchone() == (None,):
         return
     row = connection.execute("SELECT home FROM copied_to_sqlite").fetchone()
@@ -389,9 +395,9 @@ def _require_in_use(connection: psycopg.Connection[Any]) -> None:
 
 
 def migrate(url: str) -> None:
-    """Create the tables, or update their schema. A newer schema stays: each release works with that of the next one.
+    """Create or migrate the schema. A newer one is left as is, because each release supports the next one's.
 
-    Raises BusyError while another process migrates, and StoreError if the database does not answer.
+    Raises BusyError if another process is migrating, and StoreError if the database does not respond.
     """
     with _StoreErrors(), _synchronous(url, lock_timeout_s=_MIGRATION_TIMEOUT_S, autocommit=True) as lock:
         with _synchronous(url, autocommit=True) as other:
@@ -413,7 +419,7 @@ def migrate(url: str) -> None:
 
 
 def _version(connection: psycopg.Connection[Any]) -> str:
-    """Return the number of the schema, or an empty string if there is none."""
+    """Return the schema revision, or an empty string if there is none."""
     if connection.execute("SELECT to_regclass('alembic_version')").fetchone() == (None,):
         return ""
     row = connection.execute("SELECT version_num FROM alembic_version").fetchone()
@@ -421,16 +427,16 @@ def _version(connection: psycopg.Connection[Any]) -> str:
 
 
 def connect(url: str, opener: Callable[[], Awaitable[Any]] | None = None) -> PostgresqlDatabase:
-    """Connect to the database, whose schema is up to date.
+    """Connect to a database whose schema is up to date.
 
-    `opener` replaces the usual connections, if no other process uses the database.
+    `opener` is a custom connection factory. Use it only if no other process uses the database.
     """
     creator = opener or partial(open_connection, url)
 
     def engine(size: int) -> AsyncEngine:
         more = {"async_creator": creator, "pool_size": size, "max_overflow": _MORE, "pool_pre_ping": True}
         made = create_async_engine("postgresql+psycopg://", **more)
-        # One statement inserts many rows, because `_Cursor` would need a round trip for each.
+        # Use multi-row INSERT statements, because `_Cursor` would need a round trip for each row.
         made.dialect.use_insertmanyvalues_wo_returning = True
         return made
 

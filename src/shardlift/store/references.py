@@ -1,4 +1,4 @@
-"""Finds the task that a person means: by its id, by the start of its id, or by its cluster."""
+"""Resolution of task references: a task ID, an ID prefix, or a cluster name or ID."""
 
 from __future__ import annotations
 
@@ -18,16 +18,16 @@ from shardlift.store.tables import cluster, filter_project, task
 from shardlift.text.printed import named
 from shardlift.text.remedy import advise
 
-_START = re.compile(r"[0-9a-f-]{4,36}")  # as in git, fewer characters would often be a slip of the hand
+_START = re.compile(r"[0-9a-f-]{4,36}")  # As in Git, anything shorter is probably a typo.
 _SHOWN_MAX, _LOOKED_AT_MAX = 5, 100
 
 
 async def task_id_of(database: Database, ref: str, project_id: str | None, *, unfinished: bool = False) -> str:
-    """Return the id of the task. Raises NotFoundError, or UsageError if `ref` has several meanings.
+    """Resolve a reference to a task ID. Raises NotFoundError, or UsageError if it is ambiguous.
 
-    A cluster stands for its running task, or else for its newest one. `unfinished`: the caller wants to retry, abort or
-    change it, so a failed task counts before a later one that has ended, and has not made it obsolete.
-    Clusters and tasks of other projects do not exist here.
+    A cluster refers to its running task, or else to its latest one. Set `unfinished` to retry, abort or modify a task:
+    a failed task then takes precedence over later ones that have ended without superseding it. Clusters and tasks of
+    other projects are ignored.
     """
     start = ref.lower().replace("_", "-")
     async with database.read() as connection:
@@ -64,7 +64,7 @@ async def task_id_of(database: Database, ref: str, project_id: str | None, *, un
 
 
 async def suggestion(database: Database, ref: str, project_id: str | None) -> str:
-    """Return a question that names the project's clusters with a similar name. Empty if there is none."""
+    """Return a "did you mean" hint with similar cluster names in the project, or an empty string."""
     query = select(cluster.c.name).distinct().where(*filter_project(cluster, project_id))
     return did_you_mean(ref, await fetch_column(database, query)).rstrip()
 
@@ -77,7 +77,10 @@ async def _task_of(connection: AsyncConnection, cluster_id: str, *, unfinished: 
 
 
 def _unfinished(rows: Sequence[Row[Any, Any, Any, Any]]) -> str | None:
-    """An aborted task counts too: a repeated abort must not reach the task before it."""
+    """Return the ID of the latest unfinished task that no later task supersedes, or None.
+
+    An aborted task also ends the search, so that a repeated abort cannot affect the task before it.
+    """
     later: set[str] = set()
     for row in rows:
         if row.status != TaskStatus.SUCCESS and not later & {row.kind, *NEW_IMAGE}:

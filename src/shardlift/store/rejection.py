@@ -1,4 +1,4 @@
-"""The rejection of a canary in the database: the request, and the write that turns the upgrade round."""
+"""Database writes for canary rejection: the request, and the switch from the upgrade to the rejection task."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ def _runs(task_id: str) -> tuple[ColumnElement[bool], ...]:
 
 
 async def request_rejection(database: Database, task_id: str) -> bool:
-    """Reject the canary. Returns False if an approval, an abort or a failure has come first.
+    """Mark the canary as rejected. Return False if the task was already approved, was aborted or has failed.
 
-    The task ends its pause, and does not wait for its turn again.
+    A paused task is resumed, and bypasses the queue.
     """
     goes_on = {"paused": False, "at_rest": False, "hold_until": None, "waiting_for": None}
     waits = select(step.c.node).where(step.c.task_id == task_id, step.c.status == str(StepStatus.RUNNING)).exists()
@@ -28,13 +28,13 @@ async def request_rejection(database: Database, task_id: str) -> bool:
 
 
 class RejectionJournal(WayBackJournal):
-    """Adds what only a rejection writes."""
+    """A journal with the additional writes needed to reject a canary."""
 
     async def reject(self, back: Task, message: str) -> bool:
-        """End the upgrade as FAILED for good, and store the rejection. Returns False if an abort has come first.
+        """Mark the upgrade as permanently FAILED and store the rejection task. Return False if it was aborted first.
 
-        The rejection takes over the open rows of the undo log: the canary's exclusion, and the backup on its host.
-        Until it succeeds, the database says that the canary has the new image.
+        The rejection task inherits the open undo log entries: the canary's exclusion and the backup on its host. Until
+        it succeeds, the canary is recorded as running the new image.
         """
         upgrade, at, (canary,) = back.plan.undoes, back.created_at, back.plan.nodes
         assert upgrade is not None, "a rejection undoes an upgrade"

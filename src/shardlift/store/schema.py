@@ -1,4 +1,4 @@
-"""Create the tables, or bring them to the newest schema, with the migrations beside this file."""
+"""Schema creation and migration with Alembic."""
 
 from __future__ import annotations
 
@@ -8,24 +8,24 @@ from pathlib import Path
 from sqlalchemy import Engine
 
 _MIGRATIONS = Path(__file__).parent / "migrations"
-# Alembic has its state in global variables, so only one thread of a process can use it at a time.
+# Alembic keeps global state, so only one thread can use it at a time.
 _MIGRATING = threading.Lock()
 
 
 class NewerSchemaError(Exception):
-    """A newer version of Shardlift has written this database."""
+    """Raised when the database was written by a newer version of Shardlift."""
 
 
 def newest() -> str:
-    """Return the number of the newest schema that this version knows."""
+    """Return the latest schema revision that this version supports."""
     return max(file.name for file in (_MIGRATIONS / "versions").glob("*.py")).partition("_")[0]
 
 
 def upgrade(engine: Engine, to: str = "head") -> None:
-    """Run the missing migrations. The caller has a lock against other processes. Raises NewerSchemaError."""
+    """Run pending migrations. The caller must lock out other processes. Raises NewerSchemaError."""
     from alembic import command  # noqa: PLC0415 - slow to import, and most processes find a current schema
-    from alembic.config import Config  # noqa: PLC0415 - the same
-    from alembic.util import CommandError  # noqa: PLC0415 - the same
+    from alembic.config import Config  # noqa: PLC0415
+    from alembic.util import CommandError  # noqa: PLC0415
 
     config = Config()
     config.set_main_option("script_location", str(_MIGRATIONS).replace("%", "%%"))

@@ -1,4 +1,4 @@
-"""Sessions of the page in the database."""
+"""Storage of web UI sessions."""
 
 from __future__ import annotations
 
@@ -15,11 +15,16 @@ from shardlift.store.tables import access_key, session
 
 @dataclass(frozen=True, slots=True)
 class SessionRow:
-    """A session, or a link that opens one. By `kind`, a link (works once) opens a session.
+    """A web UI session, or a link that creates one.
 
-    A share opens those of a guest, and a wall those of a screen; `link_sha256` then names it.
-    `project_id`: None for all projects. `key_sha256`: digest of the access key's token with which the session ends.
-    `ak`: that key, which the store finds by itself. `account`: whose row it is if there is no key.
+    Depending on `kind`, a single-use link creates a regular session, a share link creates guest sessions, and a wall
+    link creates display sessions.
+
+    `link_sha256`: the share or wall link that created the session.
+    `project_id`: None for all projects.
+    `key_sha256`: the digest of the access key's token. The session expires with that token.
+    `ak`: that access key, filled in by the store.
+    `account`: the owner, if there is no key.
     """
 
     token_sha256: str
@@ -36,9 +41,9 @@ class SessionRow:
 
 @dataclass(frozen=True, slots=True)
 class Whose:
-    """The rows of one key, by the digest of either of its tokens, or else those of one account.
+    """The owner of sessions: an access key, identified by either of its token digests, or else an account.
 
-    Older versions write no account, so the `person` decides for their rows.
+    Earlier releases do not store an account, so their rows are matched by `person`.
     """
 
     key_sha256: str
@@ -63,10 +68,10 @@ class SessionStore:
         self._database = database
 
     async def add(self, row: SessionRow, now: datetime, *, most_of_one: int, most_of_link: int) -> None:
-        """Write the row, and remove those that have ended. If there are too many, those that end first go.
+        """Store a session and delete expired ones. If a limit is exceeded, evict the sessions that expire first.
 
-        `most_of_one`: the most rows of one kind for a key or an account. `most_of_link`: for a shared link. There is no
-        limit for all together, because then one could sign out the others.
+        `most_of_one` limits the rows of one kind per key or account, and `most_of_link` the sessions per shared link.
+        There is no global limit, because one user could use it to sign out the others.
         """
         limits = [(most_of_link, session.c.link_sha256 == row.link_sha256)] if row.link_sha256 else []
         limits.append(
@@ -84,14 +89,14 @@ class SessionStore:
             await connection.execute(insert(session).values(to_row(session, row)))
 
     async def find(self, token_sha256: str, now: datetime) -> SessionRow | None:
-        """Return the row if it has not ended, and its access key still counts."""
+        """Return the session if it has not expired and its access key is still valid."""
         return next(iter(await self.find_all([token_sha256], now)), None)
 
     async def find_all(self, digests: Collection[str], now: datetime) -> list[SessionRow]:
         return await self._valid(session.c.token_sha256.in_(digests), now)
 
     async def of_kinds(self, kinds: Collection[str], whose: Whose | None, now: datetime) -> list[SessionRow]:
-        """Return the rows of these kinds that have not ended. `whose` None: anybody's."""
+        """Return the unexpired sessions and links of the given kinds, for one owner or, with None, for all."""
         return await self._valid(_of_kinds(kinds, whose), now)
 
     async def _valid(self, wanted: ColumnElement[bool], now: datetime) -> list[SessionRow]:
@@ -111,13 +116,16 @@ class SessionStore:
         await write_rows(self._database, statement)
 
     async def remove_all(self, kinds: Collection[str], whose: Whose | None, link_sha256: str | None = None) -> None:
-        """Delete the rows of these kinds, or only this link and its sessions. `whose` None: anybody's."""
+        """Delete the sessions and links of the given kinds, for one owner or, with None, for all.
+
+        With `link_sha256`, delete only that link and its sessions.
+        """
         of_link = or_(session.c.token_sha256 == link_sha256, session.c.link_sha256 == link_sha256)
         statement = delete(session).where(_of_kinds(kinds, whose), true() if link_sha256 is None else of_link)
         await write_rows(self._database, statement)
 
     async def remove(self, token_sha256: str) -> bool:
-        """Delete the row, and return whether it was there. Of two requests at once, only one gets True."""
+        """Delete a session and return whether it existed. Of several concurrent calls, only one returns True."""
         return await write_rows(self._database, delete(session).where(session.c.token_sha256 == token_sha256)) == 1
 
 

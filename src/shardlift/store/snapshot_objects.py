@@ -1,7 +1,7 @@
-"""The cluster objects that Shardlift saves with each snapshot. They are encrypted, because pipelines can have secrets.
+"""Storage of the cluster objects saved with each snapshot. They are encrypted, as pipelines can contain secrets.
 
-They outlive their cluster: a restore needs them most when that is lost. Losing the master key only loses them, so they
-do not count among the secrets without which Shardlift refuses to start.
+They outlive their cluster, because a restore needs them most when the cluster is lost. If the master key is lost, they
+become unreadable, but unlike other secrets they do not prevent Shardlift from starting.
 """
 
 from __future__ import annotations
@@ -37,7 +37,10 @@ class SnapshotObjectStore:
     async def save(
         self, cluster: Cluster, uuid: str, objects: ClusterObjects, at: datetime, listed: Collection[str]
     ) -> None:
-        """`listed`: the UUIDs of the cluster's other snapshots. Only the newest of the remaining entries are kept."""
+        """Store the cluster objects for a snapshot, and prune old entries.
+
+        `listed` holds the UUIDs of the cluster's other snapshots. Of the entries not in it, only the newest are kept.
+        """
         packed = base64.b64encode(zlib.compress(to_json(replace(objects, indices={})).encode())).decode()
         own = select(table.c.snapshot_uuid).where(table.c.cluster_id == cluster.id).order_by(table.c.saved_at.desc())
         async with self._database.write() as connection:
@@ -50,7 +53,7 @@ class SnapshotObjectStore:
             await connection.execute(insert(table).values(project_id=cluster.project_id, **row))
 
     async def load(self, project_id: str, uuid: str) -> ClusterObjects | None:
-        """Return None if nothing was saved. Raises EncryptionError if the master key cannot decrypt it."""
+        """Return the objects saved with a snapshot, or None. Raises EncryptionError if they cannot be decrypted."""
         encrypted = await fetch_value(self._database, select(table.c.encrypted).where(_is(project_id, uuid)))
         if encrypted is None:
             return None
@@ -62,7 +65,7 @@ class SnapshotObjectStore:
 
 
 async def reencrypt_snapshot_objects(connection: AsyncConnection, encryption: Encryption) -> None:
-    """Encrypt all entries with the first key of the file, except those whose key is lost."""
+    """Re-encrypt all entries with the active master key, skipping those whose key is lost."""
     for project_id, uuid in (await connection.execute(select(table.c.project_id, table.c.snapshot_uuid))).all():
         encrypted = await connection.scalar(select(table.c.encrypted).where(_is(project_id, uuid)))
         with suppress(EncryptionError):

@@ -1,4 +1,4 @@
-"""The snapshot settings of each cluster, its repository verifications, and our notes on single snapshots."""
+"""Storage of snapshot settings, repository verification results and per-snapshot metadata."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from shardlift.store.tables import cluster, in_site, snapshot_note
 
 @dataclass(frozen=True, slots=True)
 class Note:
-    """Facts about a snapshot that the engine does not store."""
+    """Snapshot metadata that the engine does not store."""
 
     description: str = ""
     automatic: bool = False
@@ -25,7 +25,7 @@ class Note:
 
 @dataclass(frozen=True, slots=True)
 class AutomaticSnapshots:
-    """A cluster with automatic snapshots. `until`: Shardlift has taken all snapshots due before this time."""
+    """A cluster's automatic snapshot schedule. All snapshots due before `until` have been taken."""
 
     cluster_id: str
     settings: SnapshotSettings
@@ -33,20 +33,20 @@ class AutomaticSnapshots:
 
 
 class SnapshotStore:
-    """Settings and notes of all clusters."""
+    """Storage for the snapshot settings and metadata of all clusters."""
 
     def __init__(self, database: Database) -> None:
         self._database = database
 
     async def write_settings(self, cluster_id: str, settings: SnapshotSettings, until: datetime | None) -> None:
-        """Store the settings. `until` None keeps the old time, for changes that do not affect the schedule."""
+        """Store a cluster's snapshot settings. Pass None for `until` if the change does not affect the schedule."""
         values: dict[str, object] = {"snapshot_settings": asdict(settings)}
         if until is not None:
             values["snapshots_until"] = until
         await write_rows(self._database, update(cluster).where(cluster.c.id == cluster_id).values(values))
 
     async def enable(self, cluster_id: str) -> None:
-        """Turn the snapshot function on, and leave all other settings as they are."""
+        """Enable snapshots for a cluster, leaving its other settings unchanged."""
         async with self._database.write() as connection:
             mine = cluster.c.id == cluster_id
             settings = await connection.scalar(select(cluster.c.snapshot_settings).where(mine)) or {}
@@ -60,7 +60,7 @@ class SnapshotStore:
         await write_rows(self._database, statement)
 
     async def automatic(self, site: str | None = None) -> tuple[AutomaticSnapshots, ...]:
-        """Return all clusters whose automatic snapshots are on. `site`: only those of this site."""
+        """Return the schedules of all clusters with automatic snapshots enabled, optionally for one site."""
         query = select(cluster.c.id, cluster.c.snapshot_settings, cluster.c.snapshots_until).where(
             cluster.c.snapshots_until.is_not(None), in_site(site)
         )
@@ -71,26 +71,26 @@ class SnapshotStore:
         return tuple(one for one in found if one.settings.automatic)
 
     async def notes(self, cluster_id: str) -> dict[str, Note]:
-        """Return the notes on a cluster's snapshots, by the snapshot's name."""
+        """Return the metadata of a cluster's snapshots, by snapshot name."""
         query = select(snapshot_note).where(snapshot_note.c.cluster_id == cluster_id)
         return {row.name: Note(row.description, row.automatic) for row in await fetch_rows(self._database, query)}
 
     async def write_note(self, cluster_id: str, name: str, note: Note, others: Collection[str]) -> None:
-        """Store a note. Removes notes on snapshots that are not among `others`, because these no longer exist."""
+        """Store a snapshot's metadata, and delete that of snapshots not in `others`, which no longer exist."""
         mine = snapshot_note.c.cluster_id == cluster_id
         async with self._database.write() as connection:
             await connection.execute(delete(snapshot_note).where(mine, snapshot_note.c.name.not_in([*others])))
             await connection.execute(insert(snapshot_note).values(cluster_id=cluster_id, name=name, **asdict(note)))
 
     async def verifications(self, cluster_id: str) -> Verifications:
-        """Return the current `Cluster.verifications`."""
+        """Return the cluster's stored repository verification results."""
         query = select(cluster.c.repository_verifications).where(cluster.c.id == cluster_id)
         return verifications_from(await fetch_value(self._database, query))
 
     async def update_verifications(
         self, cluster_id: str, change: Callable[[Verifications], Verifications]
     ) -> Verifications:
-        """Store and return the result of `change`. Concurrent updates do not overwrite each other."""
+        """Apply `change` to the stored verification results atomically, and return the new value."""
         mine = cluster.c.id == cluster_id
         async with self._database.write() as connection:
             stored = await connection.scalar(select(cluster.c.repository_verifications).where(mine).with_for_update())

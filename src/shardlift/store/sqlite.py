@@ -1,4 +1,4 @@
-"""SQLite: one file in the home, for the processes of one machine."""
+"""The SQLite backend: a single file in the state directory, shared by the processes of one machine."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from shardlift.store.synchronous import OpenGate, SynchronousConnection
 _LOOK_TIMEOUT_S = 0.1
 _FREE_PAGES_MIN = 256  # 1 MiB
 _WRITE = "shardlift_write"
-# Remedies by words of SQLite's error messages. The first match counts.
+# Remedies keyed by substrings of SQLite's error messages. The first match wins.
 _REMEDIES = (
     (("full", "disk I/O"), "free up space on the disk of SHARDLIFT_HOME; Shardlift then continues automatically"),
     (
@@ -47,22 +47,22 @@ class SqliteDatabase(Database):
     def __init__(self, engine: AsyncEngine, path: Path) -> None:
         super().__init__(engine)
         self._path = path
-        # SQLite's own wait for the lock has no order, so one of many writers could wait until it fails.
+        # Queue writers here, because SQLite's own lock is not fair and could starve a writer until it times out.
         self._turn = asyncio.Lock()
-        # Only reads, in the thread of the event loop: a lookup takes microseconds, another thread costs a hundred.
+        # A read-only connection on the event loop thread: a lookup takes microseconds, but a thread switch about 100.
         self._watch = sqlite3.connect(path, isolation_level=None, timeout=_LOOK_TIMEOUT_S)
         self._watch.execute("PRAGMA query_only=ON")
 
     @asynccontextmanager
     async def read(self, *, urgent: bool = False, limit_s: float | None = None) -> AsyncIterator[AsyncConnection]:
-        del urgent, limit_s  # all are urgent, and none has a limit
+        del urgent, limit_s  # In SQLite, every read is urgent and has no timeout.
         with _StoreErrors():
             async with self._engine.connect() as connection:
                 yield connection
 
     @asynccontextmanager
     async def write(self, *, alone: bool = True, urgent: bool = False) -> AsyncIterator[AsyncConnection]:
-        del alone, urgent  # they all are
+        del alone, urgent  # In SQLite, every write is exclusive and urgent.
         until_s = asyncio.get_running_loop().time() + STALL_S
         with _StoreErrors():
             async with self._turn, self._engine.connect() as plain:
@@ -72,24 +72,24 @@ class SqliteDatabase(Database):
         await self._wake()
 
     def mark(self) -> int:
-        """Return SQLite's data_version: a counter in shared memory. SQLite sends no notifications."""
+        """Return SQLite's `data_version`, a counter in shared memory. SQLite has no change notifications."""
         with _StoreErrors():
-            # It does not count commits of the connection that reads it, but this connection makes none.
+            # The counter ignores this connection's own commits, but it never writes.
             return int(self._watch.execute("PRAGMA data_version").fetchone()[0])
 
     async def lookup(self, statement: str, values: Mapping[str, Any]) -> list[Any]:
-        """Run the statement. The event loop waits meanwhile. If the file is locked, it fails after 0.1 s."""
+        """Run a query synchronously, blocking the event loop. Fails after 0.1 s if the database is locked."""
         with _StoreErrors():
             return self._watch.execute(statement, values).fetchall()
 
     def peek(self, statement: str, values: Mapping[str, Any]) -> list[Any] | None:
-        """In WAL mode, no writer holds up a reader."""
+        """Run a query synchronously, or return None on error. In WAL mode, writers do not block readers."""
         with suppress(sqlite3.Error):
             return self._watch.execute(statement, values).fetchall()
         return None
 
     async def purge(self) -> None:
-        """Rewrite the file and its log, and remove older copies. Raises StoreError while others read or write."""
+        """Rewrite the database and its WAL, and delete pre-migration backups. Raises StoreError if it is in use."""
         with _StoreErrors():
             await asyncio.to_thread(_purge, self._path)
         await asyncio.to_thread(forget_copies, self._path)
@@ -98,7 +98,7 @@ class SqliteDatabase(Database):
         ((free, pages),) = await self.lookup("SELECT * FROM pragma_freelist_count, pragma_page_count", {})
         if free >= _FREE_PAGES_MIN and 2 * free > pages:
             async with self._turn:
-                with suppress(StoreError), _StoreErrors():  # others use it, or the disk is full: another time
+                with suppress(StoreError), _StoreErrors():  # In use or disk full: try again next time.
                     await asyncio.to_thread(_purge, self._path)
 
     async def close(self) -> None:
@@ -108,9 +108,9 @@ class SqliteDatabase(Database):
 
 @asynccontextmanager
 async def _begun(connection: AsyncConnection, until_s: float) -> AsyncIterator[None]:
-    """Run a transaction. If another program has the lock, wait for it until then, by the time of the event loop."""
+    """Open a transaction, retrying while the database is locked, until `until_s` on the event loop's clock."""
     async with AsyncExitStack() as stack:
-        while True:  # ends with the first attempt that begins after `until_s`
+        while True:  # The first attempt that starts after `until_s` is the last.
             is_last = asyncio.get_running_loop().time() >= until_s
             try:
                 await stack.enter_async_context(connection.begin())
@@ -123,10 +123,10 @@ async def _begun(connection: AsyncConnection, until_s: float) -> AsyncIterator[N
 
 
 class _Connection(sqlite3.Connection):
-    """Ends its transaction when it is closed.
+    """A connection that rolls back its transaction when it is closed.
 
-    SQLAlchemy closes the connection of a task that is cancelled within a statement. SQLite would keep its lock until
-    the garbage collector has found the cursor, and nobody could write meanwhile.
+    SQLAlchemy closes the connection of an asyncio task that is canceled during a statement. SQLite would otherwise keep
+    its lock, blocking all writers, until the cursor is garbage collected.
     """
 
     def close(self) -> None:
@@ -136,7 +136,7 @@ class _Connection(sqlite3.Connection):
 
 
 class _StoreErrors:
-    """Turn SQLite's errors into StoreError with a remedy."""
+    """A context manager that converts SQLite errors to StoreError with a remedy."""
 
     def __enter__(self) -> None:
         return None
@@ -165,7 +165,7 @@ def _on_connect(connection: Any, _record: object) -> None:
     cursor = connection.cursor()
     for pragma in (
         "journal_mode=WAL",
-        # FULL: a journal row that we have acted on must also survive a power failure.
+        # FULL, because a journal entry that has been acted on must survive a power failure.
         "synchronous=FULL",
         "foreign_keys=ON",
         f"busy_timeout={BUSY_TIMEOUT_S * 1000}",
@@ -186,7 +186,7 @@ def _lock_out(connection: Any, _record: object) -> None:
 
 def _on_begin(connection: Connection) -> None:
     write = connection.get_execution_options().get(_WRITE, False)
-    # Use the driver's own cursor, because SQLAlchemy takes longer than the statement itself.
+    # Use the driver's cursor directly, because SQLAlchemy's overhead exceeds the cost of the statement.
     cursor = connection.connection.cursor()
     cursor.execute("BEGIN IMMEDIATE" if write else "BEGIN")
     cursor.close()
@@ -206,7 +206,7 @@ def _purge(path: Path) -> None:
 
 
 def copy_older(path: Path, to: Path) -> bool:
-    """Copy the database to a new file if its schema is older. It keeps that schema. Return whether it is older."""
+    """Copy the database without migrating it if its schema is outdated. Return whether it was copied."""
     with _StoreErrors():
         if not is_older(path):
             return False
@@ -216,9 +216,9 @@ def copy_older(path: Path, to: Path) -> bool:
 
 @contextmanager
 def transaction(path: Path, *, alone: bool = False) -> Iterator[Connection]:
-    """Run one long transaction that sees the data of one moment, for `store.copying`.
+    """Open a long transaction with a consistent view of the data, for `store.copying`.
 
-    `alone`: it may write. Raises StoreError if another process has the database open, and keeps others out.
+    With `alone`, it can write and locks out other processes. Raises StoreError if one has the database open.
     """
     engine = create_engine(URL.create("sqlite", database=str(path)), poolclass=NullPool)
     if alone:
@@ -233,7 +233,7 @@ def transaction(path: Path, *, alone: bool = False) -> Iterator[Connection]:
 
 @contextmanager
 def new_database(path: Path) -> Iterator[Connection]:
-    """Make the database at `path` in one transaction, completely or not at all. Raises UsageError if there is one."""
+    """Open a transaction that atomically creates the database at `path`. Raises UsageError if one exists."""
     if not is_empty(path):
         raise UsageError(
             f"this state directory already has a database: {path}",
@@ -246,14 +246,14 @@ def new_database(path: Path) -> Iterator[Connection]:
         with transaction(new, alone=True) as connection:
             yield connection
         log = path.with_name(f"{path.name}-wal")
-        if log.exists():  # of a lost database; SQLite would write it into the new one
+        if log.exists():  # A stale WAL from a lost database, which SQLite would apply to the new one.
             rename(log, log.with_name(f"{log.name}.old"))
         rename(new, path)
 
 
 @contextmanager
 def last_use(path: Path) -> Iterator[Connection]:
-    """Read the database, and rename it afterwards, because its content is in PostgreSQL then."""
+    """Open a transaction for the copy to PostgreSQL, then rename the file so that it is no longer used."""
     with _StoreErrors():
         update(path)
     with transaction(path, alone=True) as connection:
@@ -262,11 +262,11 @@ def last_use(path: Path) -> Iterator[Connection]:
 
 
 def connect(path: Path, opener: Callable[[], SynchronousConnection] | None = None) -> SqliteDatabase:
-    """Connect to the database at `path`, whose schema is up to date. `opener` replaces the usual connections."""
+    """Connect to a database whose schema is up to date. `opener` is an optional custom connection factory."""
     more: dict[str, Any] = {"connect_args": {"factory": _Connection}} if opener is None else {"creator": opener}
     engine = create_async_engine(f"sqlite+aiosqlite:///{path}", **more)
     event.listen(engine.sync_engine, "connect", _on_connect)
-    if opener is not None:  # its wait for a lock would hold up the thread in which the lock's holder runs
+    if opener is not None:  # Waiting for a lock would block the thread that its holder runs on.
         event.listen(engine.sync_engine, "connect", _never_wait)
     event.listen(engine.sync_engine, "begin", _on_begin)
     return SqliteDatabase(engine, path)
@@ -274,11 +274,11 @@ def connect(path: Path, opener: Callable[[], SynchronousConnection] | None = Non
 
 @asynccontextmanager
 async def open_database(path: Path, *, served: bool = False, alone: bool = False) -> AsyncIterator[SqliteDatabase]:
-    """Open the database at `path`. Creates or updates it if necessary. Only its owner can read the file.
+    """Open the database at `path`, creating or migrating it if necessary. Only its owner can read the file.
 
-    `served`: this process is the server of the home (see `sqlite_schema.update`).
-    `alone`: the file is in memory and no other process uses it, so no statement has to wait. Then all statements run in
-    the thread of the event loop, which is much faster than another thread.
+    `served`: this process is the state directory's server (see `sqlite_schema.update`).
+    `alone`: the file is in memory and no other process uses it, so statements never block. They then run on the event
+    loop thread, which is much faster than a worker thread.
     """
     with _StoreErrors():
         await asyncio.to_thread(update, path, served=served)

@@ -1,7 +1,8 @@
-"""The schema of a SQLite database: its first tables, its updates, and the way back.
+"""Creation and migration of the SQLite schema, with a backup for downgrades.
 
-Older versions cannot use an updated database. So `update` first copies it to a file beside it. While another process
-works with the database, only the server may update it: that process is of an older version, and does not expect it.
+Older versions cannot use a migrated database, so it is first copied to a file in the same directory. While another
+process is using the database, only the server may migrate it, because that process runs an older version and does not
+expect the change.
 """
 
 from __future__ import annotations
@@ -23,15 +24,15 @@ from shardlift.store.database import StoreError
 from shardlift.text.printed import command
 
 BUSY_TIMEOUT_S = 5
-_ALONE_TIMEOUT_S = 2  # other new commands look at the schema for a moment
+_ALONE_TIMEOUT_S = 2  # Allows for other commands that briefly check the schema at startup.
 _MIGRATION_TIMEOUT_S = 30
 _log = structlog.get_logger(__name__)
 
 
 def is_empty(path: Path) -> bool:
-    """Return whether the database is missing or has no table. A damaged one is not empty."""
+    """Return whether the database is missing or has no tables. A corrupt database does not count as empty."""
     try:
-        if path.stat().st_size == 0:  # SQLite must not open it, because it would delete an old log
+        if path.stat().st_size == 0:  # Do not open it, because SQLite would delete a leftover WAL.
             return True
         with closing(sqlite3.connect(path, timeout=BUSY_TIMEOUT_S)) as connection:
             return connection.execute("SELECT 1 FROM sqlite_master LIMIT 1").fetchone() is None
@@ -42,37 +43,38 @@ def is_empty(path: Path) -> bool:
 
 
 def is_older(path: Path) -> bool:
-    """Return whether an older version of Shardlift has made the schema of the database."""
+    """Return whether the database schema is from an older version of Shardlift."""
     return not is_empty(path) and "" < _state(path)[0] < schema.newest()
 
 
 def migrate(path: Path) -> None:
-    """Create the database, or update its schema. Raises BusyError while another process does.
+    """Create the database or migrate its schema. Raises BusyError if another process is migrating it.
 
-    Raises StoreError for the schema of a newer version, and for a file system without locks.
+    Raises StoreError if the schema is from a newer version, or if the file system does not support locks.
     """
     _change(path, keep=False, alone=False)
 
 
 def update(path: Path, *, served: bool = False) -> None:
-    """Create the database of a home, or update its schema after a copy of it. Raises errors like `migrate`.
+    """Create the database, or back it up and migrate its schema. Raises the same errors as `migrate`.
 
-    `served`: this process is the server of the home. For others, raises BusyError while any process uses the database.
+    `served` means that this process is the state directory's server. Otherwise, raises BusyError if another process is
+    using the database.
     """
     _change(path, keep=True, alone=not served)
 
 
 def _change(path: Path, *, keep: bool, alone: bool) -> None:
-    with suppress(sqlite3.OperationalError):  # locked, probably by a process that changes the schema right now
+    with suppress(sqlite3.OperationalError):  # Locked, probably by a concurrent migration.
         if _is_current(path):
             return
     try:
         with file_lock(path.with_suffix(".migrate.lock")).acquire(timeout=_MIGRATION_TIMEOUT_S):
-            if _is_current(path):  # another process has done it meanwhile
+            if _is_current(path):  # Another process migrated it in the meantime.
                 return
             kept = _keep(path, alone=alone) if keep and is_older(path) else None
             if not path.exists():
-                path.touch(mode=PRIVATE_FILE)  # SQLite would let other users read it at first
+                path.touch(mode=PRIVATE_FILE)  # SQLite would create it readable by other users.
             _upgrade(path)
     except Timeout:
         raise BusyError(
@@ -96,7 +98,7 @@ def _change(path: Path, *, keep: bool, alone: bool) -> None:
 
 
 def _upgrade(path: Path) -> None:
-    """Run the missing migrations in one transaction, so that a crash leaves the old schema or the new one."""
+    """Run pending migrations in one transaction, so that a crash leaves either the old schema or the new one."""
     engine = create_engine(URL.create("sqlite", database=str(path)), poolclass=NullPool)
     event.listen(engine, "connect", lambda connection, _: setattr(connection, "isolation_level", None))
     event.listen(engine, "begin", lambda connection: connection.exec_driver_sql("BEGIN IMMEDIATE"))
@@ -109,12 +111,12 @@ def _upgrade(path: Path) -> None:
 
 
 def _is_current(path: Path) -> bool:
-    """Return whether the file has the newest schema, and whether the process that made the schema has finished."""
+    """Return whether the database has the latest schema and its migration has completed."""
     return not is_empty(path) and _state(path) == (schema.newest(), "wal")
 
 
 def _state(path: Path) -> tuple[str, str]:
-    """Return the number of the schema and the mode of the journal. Both are empty for a damaged database.
+    """Return the schema revision and the journal mode, or empty strings if the database is corrupt.
 
     Raises OperationalError if another process has locked it.
     """
@@ -129,20 +131,20 @@ def _state(path: Path) -> tuple[str, str]:
         return "", ""  # the migration reports what is wrong
 
 
-# ---- the copy --------------------------------------------------------------------------------------------------------
+# Pre-migration backups
 
 
 def copy_file(path: Path, to: Path, *, alone: bool = False) -> None:
-    """Copy the database as it is at this moment to a new file, which only its owner can read.
+    """Write a consistent copy of the database to a new file that only its owner can read.
 
-    `alone`: raises BusyError if another process uses the database.
+    With `alone`, raises BusyError if another process is using the database.
     """
     to.touch(mode=PRIVATE_FILE, exist_ok=False)
     with closing(sqlite3.connect(path, timeout=_ALONE_TIMEOUT_S, isolation_level=None)) as connection:
         if alone:
             _require_alone(connection, path)
         connection.execute("VACUUM INTO ?", (str(to),))
-    descriptor = os.open(to, os.O_RDONLY)  # SQLite leaves the copy in the memory of the system
+    descriptor = os.open(to, os.O_RDONLY)  # SQLite does not flush the copy to disk.
     try:
         os.fsync(descriptor)
     finally:
@@ -150,7 +152,10 @@ def copy_file(path: Path, to: Path, *, alone: bool = False) -> None:
 
 
 def _require_alone(connection: sqlite3.Connection, path: Path) -> None:
-    """Keep all other processes out until this connection closes. Each server has the database open all the time."""
+    """Lock out all other processes until this connection closes.
+
+    Raises BusyError if a server is running, because a server always has the database open.
+    """
     connection.execute("PRAGMA locking_mode=EXCLUSIVE")
     try:
         connection.execute("BEGIN EXCLUSIVE")
@@ -168,7 +173,7 @@ def _require_alone(connection: sqlite3.Connection, path: Path) -> None:
 
 
 def _keep(path: Path, *, alone: bool) -> Path:
-    """Copy the database beside itself, completely or not at all."""
+    """Atomically create a backup next to the database, and return its path."""
     kept = path.with_name(f"{path.name}.before-{schema.newest()}")
     with TemporaryDirectory(prefix="shardlift.", dir=path.parent) as folder:
         new = Path(folder) / path.name
@@ -178,18 +183,18 @@ def _keep(path: Path, *, alone: bool) -> Path:
 
 
 def forget_copies(path: Path) -> None:
-    """Remove the copies of older schemas, because they have what the database must no longer have."""
+    """Delete the pre-migration backups, which may contain data that was purged from the database."""
     for kept in path.parent.glob(f"{path.name}.before-*"):
         kept.unlink(missing_ok=True)
 
 
 def _way_back(path: Path, kept: Path) -> str:
-    """Return the command that restores the copy. SQLite would write the log of the new database into the old one."""
+    """Return the shell command that restores a backup. It deletes the newer WAL, which SQLite would replay."""
     return command("rm -f {} {} && mv {} {}", f"{path}-wal", f"{path}-shm", kept, path)
 
 
 def _other_way(path: Path) -> str:
-    """Return how this version can go on, although a newer one has updated the database."""
+    """Return advice for using this version after a newer one has migrated the database."""
     for kept in sorted(path.parent.glob(f"{path.name}.before-*")):
         if "" < _state(kept)[0] <= schema.newest():
             return f"stop Shardlift and restore the data from before that update: {_way_back(path, kept)}"

@@ -1,4 +1,4 @@
-"""Projects, clusters and tasks: all reads, and the writes that need no cluster lease, such as a request to abort."""
+"""Queries for projects, clusters and tasks, and the writes that need no cluster lease, such as abort requests."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ _KINDS = select(task.c.cluster_id, task.c.kind, task.c.status).where(
     task.c.cluster_id.in_(bindparam("clusters", expanding=True))
 )
 _RUNNING_AND_ROLLBACKS = _KINDS.where(task.c.status == str(TaskStatus.RUNNING)).union_all(_KINDS.where(IS_ROLLBACK))
-# An upgrade changes the image, and a newer task of the same kind has done the same work.
+# A task is superseded by a later one that changes the image, or that is of the same kind and so repeats its work.
 _LATER = task.alias()
 _NEWER = (
     select(_LATER.c.id)
@@ -52,8 +52,8 @@ _NEWER = (
     )
     .limit(1)
 )
-# Nodes of the same batch as a failed node, if nobody has stopped them yet. Shardlift reverted their settings after the
-# failure, so a retry begins again at their first sub-step.
+# Resets the nodes in a failed node's batch that were not stopped yet. Their settings were reverted after the failure,
+# so a retry starts again from their first sub-step.
 _SHUTDOWN_STEP = step.alias()
 _RESET_BATCH = (
     update(step)
@@ -77,7 +77,7 @@ _RESET_BATCH = (
 )
 
 
-# Each poll runs these, with SQLite in the thread of the event loop. So they must only look into indices.
+# These run on every poll, and with SQLite on the event loop thread, so they must use only index lookups.
 _PAGE = """
 SELECT id, revision FROM task
 WHERE cluster_id = :cluster AND kind = :kind ORDER BY sequence DESC LIMIT :limit OFFSET :start - 1
@@ -95,7 +95,7 @@ class Store:
         self.database = database
         self._reader = TaskReader()
 
-    # projects
+    # Projects
 
     async def add_project(self, project_id: str, name: str, at: datetime) -> None:
         async with self.database.write() as connection:
@@ -106,12 +106,12 @@ class Store:
         rows = await fetch_rows(self.database, select(project.c.id, project.c.name).order_by(project.c.created_at))
         return tuple((row.id, row.name) for row in rows)
 
-    # clusters
+    # Clusters
 
     async def add_cluster(self, new: Cluster, instead_of: Cluster | None = None) -> None:
-        """Write a cluster and its nodes. Raises UsageError if the project already has a cluster of that name.
+        """Store a cluster and its nodes. Raises UsageError if the name is already used in the project.
 
-        `instead_of`: this one goes in the same step, with all that belongs to it. Raises BusyError as `require_idle`.
+        `instead_of` is deleted with all its data in the same transaction. Raises BusyError if that cluster is not idle.
         """
         try:
             async with self.database.write() as connection:
@@ -122,7 +122,7 @@ class Store:
                 rows = [to_row(node, one, position=position) for position, one in enumerate(new.nodes)]
                 await connection.execute(insert(node), rows)
         except IntegrityError as error:
-            # SQLite names the columns, and PostgreSQL a constraint with their names.
+            # SQLite reports the column names, and PostgreSQL a constraint name that contains them.
             if "project_id" not in str(error.orig).partition("\n")[0]:
                 raise BusyError(
                     "another new cluster has just taken an address that Shardlift chose for a node",
@@ -136,7 +136,7 @@ class Store:
             ) from None
 
     async def replace_cluster(self, new: Cluster) -> None:
-        """Write a known cluster and its nodes anew. Raises BusyError while a task runs on it."""
+        """Update an existing cluster and replace its nodes. Raises BusyError while a task is running on it."""
         async with self.database.write() as connection:
             if await find_running_task(connection, new.id) is not None:
                 raise busy(new.id)
@@ -149,14 +149,14 @@ class Store:
             await connection.execute(insert(node), rows)
 
     async def is_leased(self, cluster_id: str, now: datetime) -> bool:
-        """Return whether a process has the cluster lease, by the wall clock. Only a claim is sure."""
+        """Return whether the cluster lease appears to be held, by the wall clock. Only a claim is authoritative."""
         query = select(cluster.c.lease_until).where(cluster.c.id == cluster_id)
         return (await fetch_value(self.database, query) or 0) > now.timestamp()
 
     async def clusters(
         self, project_id: str | None, start: int = 1, limit: int | None = None
     ) -> tuple[int, tuple[Cluster, ...]]:
-        """Return the number of all, and those from the 1-based `start` on, newest first."""
+        """Return the total number of clusters and one page of them, newest first. `start` is 1-based."""
         where = filter_project(cluster, project_id)
         async with self.database.read() as connection:
             total = await connection.scalar(select(func.count()).select_from(cluster).where(*where))
@@ -165,7 +165,7 @@ class Store:
             return total or 0, await _with_nodes(connection, rows)
 
     async def cluster(self, ref: str, project_id: str | None = None) -> Cluster:
-        """Return the cluster by id, or by name if that is unique. Clusters of other projects count as missing."""
+        """Load a cluster by ID or unique name. Raises NotFoundError, also for a cluster in another project."""
         where = [(cluster.c.id == ref.lower()) | (cluster.c.name == ref), *filter_project(cluster, project_id)]
         async with self.database.read() as connection:
             rows = (await connection.execute(select(cluster).where(*where).limit(2))).all()
@@ -185,17 +185,17 @@ class Store:
         return frozenset(await fetch_column(self.database, select(node.c.address)))
 
     async def zones(self, project_id: str) -> frozenset[str]:
-        """Return the zones that nodes of the project's clusters are in."""
+        """Return the zones of all nodes in the project."""
         query = select(node.c.zone).distinct().join(cluster).where(cluster.c.project_id == project_id)
         return frozenset(await fetch_column(self.database, query))
 
     async def spares(self, cluster_id: str) -> tuple[Node, ...]:
-        """Return the spare nodes that exist, or may exist: a row is older than its node, and outlives it."""
+        """Return the spare nodes that may exist. Each is recorded before its creation and until after its deletion."""
         open_rows = (setting_change.c.cluster_id == cluster_id, setting_change.c.restored.is_(False))
         query = select(setting_change.c.ours).where(*open_rows, setting_change.c.kind == SPARE)
         return tuple(map(spare_from, await fetch_column(self.database, query.order_by(setting_change.c.id))))
 
-    # tasks
+    # Tasks
 
     async def add_task(self, new: Task) -> None:
         """Write the task, its plan, and 13 WAITING sub-steps per node. Raises BusyError while another task runs."""
@@ -208,7 +208,7 @@ class Store:
     async def tasks(
         self, cluster_id: str, kind: TaskKind | None = None, start: int = 1, limit: int = 10
     ) -> tuple[int, tuple[Task, ...]]:
-        """Return the number of all, and those from the 1-based `start` on, newest first."""
+        """Return the total number of matching tasks and one page of them, newest first. `start` is 1-based."""
         where = [task.c.cluster_id == cluster_id]
         if kind is not None:
             where.append(task.c.kind == str(kind))
@@ -221,23 +221,23 @@ class Store:
     async def revisions(
         self, project_id: str, cluster_id: str, kind: TaskKind, start: int, limit: int
     ) -> tuple[int, dict[str, int]] | None:
-        """Return the number of the cluster's tasks, and the revisions of one page of them by id, newest first.
+        """Return the cluster's task count, and the revisions of one page of tasks by ID, newest first.
 
-        None if the project has no such cluster. The same revision is the same task, word for word.
+        Returns None if the project has no such cluster. An unchanged revision means that the task is unchanged.
         """
         values = {"project": project_id, "cluster": cluster_id, "kind": str(kind), "start": start, "limit": limit}
         tasks = await self.database.lookup(_PAGE, values)
-        total = await self.database.lookup(_TOTAL, values)  # afterwards, so that it counts all of them
+        total = await self.database.lookup(_TOTAL, values)  # Count last, to include every listed task.
         return (total[0][0], dict(tasks)) if total else None
 
     async def known_tasks(self, ids: Sequence[str]) -> tuple[Task, ...]:
-        """Return those of the tasks that exist, in no order, all as of one moment."""
+        """Load tasks in one transaction, in arbitrary order. Unknown IDs are ignored."""
         return await self._selected(task.c.id.in_(ids)) if ids else ()
 
     async def newest_tasks(self, cluster_ids: Sequence[str], *, brief: bool = False) -> dict[str, Task]:
-        """Return the newest task of each cluster that has one, by the cluster's id, all as of one moment.
+        """Load each cluster's latest task in one transaction, keyed by cluster ID.
 
-        `brief`: those that have succeeded come without their sub-steps, because thousands of clusters have many.
+        With `brief`, omit the sub-steps of successful tasks, which are too numerous with thousands of clusters.
         """
         if not cluster_ids:
             return {}
@@ -246,11 +246,11 @@ class Store:
         return {one.cluster_id: one for one in found}
 
     async def recent_tasks(self, since: datetime) -> tuple[Task, ...]:
-        """Return the tasks that run, or have ended since then."""
+        """Return the tasks that are running or have ended since the given time."""
         return await self._selected((task.c.status == str(TaskStatus.RUNNING)) | (task.c.ended_at >= since))
 
     async def running_tasks(self, cluster_id: str) -> tuple[Task, ...]:
-        """Return the running tasks. The schema allows at most one. An executor acts on it, so none is from memory."""
+        """Return the cluster's running tasks (at most one). Bypasses the cache, because an executor acts on them."""
         query = _TASKS.where(task.c.cluster_id == cluster_id, task.c.status == str(TaskStatus.RUNNING))
         async with self.database.read() as connection:
             return await whole(connection, (await connection.execute(query)).all())
@@ -261,7 +261,7 @@ class Store:
             return await self._reader.of_rows(connection, rows, brief=brief)
 
     async def task(self, task_id: str, project_id: str | None = None) -> Task:
-        """Return the task. Raises the same NotFoundError for a missing task and for one of another project."""
+        """Load a task by ID. Raises the same NotFoundError whether it is missing or belongs to another project."""
         for found in await self._selected(task.c.id == task_id, *filter_project(task, project_id)):
             return found
         raise NotFoundError(
@@ -272,11 +272,12 @@ class Store:
         )
 
     async def request_retry(self, task_id: str) -> bool:
-        """Set a FAILED task back to RUNNING, at its failed sub-step. Returns False if it is no longer FAILED.
+        """Set a FAILED task back to RUNNING at its failed sub-step. Return False if it is no longer FAILED.
 
-        Raises RefusedError if a newer task has changed the cluster since: this one could bring back an old version.
-        If a node failed before its shutdown, it begins again at sub-step 0. Shardlift removed its allocation filter
-        after the failure, so shards may have returned to it.
+        Raises RefusedError if a newer task has changed the cluster, because the retry could reinstall an old version.
+
+        A node that failed before its shutdown restarts from sub-step 0. Its allocation filter was removed after the
+        failure, so shards may have moved back to it.
         """
         try:
             async with self.database.write() as connection:
@@ -325,10 +326,10 @@ class Store:
             raise busy((await self.task(task_id)).cluster_id) from None
 
     async def request(self, task_id: str, *, paused: bool | None = None, approved: bool | None = None) -> None:
-        """Pause or resume a RUNNING task, or approve its canary unless that is rejected. Does nothing after its end."""
+        """Pause or resume a RUNNING task, or approve its canary unless it was rejected. Ended tasks are ignored."""
         values: dict[str, object] = {} if approved is None else {"approved": approved}
         if paused is not None:
-            # The old reason to wait may be wrong now. The executor checks the policy again when the task continues.
+            # Clear the stale wait reason. The executor checks the policy again when the task continues.
             values |= {"paused": paused, "hold_until": None, "waiting_for": None}
         await write_rows(
             self.database,
@@ -339,18 +340,18 @@ class Store:
         )
 
     async def places(self, project_ids: Iterable[str], now: datetime) -> dict[str, int]:
-        """Return the place of each task that waits for its turn in these projects. 1 is the first of its project.
+        """Return each queued task's 1-based position within its project, by task ID.
 
-        Tasks that a process works on have places, too, but the result omits them.
+        Tasks in progress occupy positions too, but are omitted from the result.
         """
         query = select(TURNS.c.task_id, TURNS.c.place).where(TURNS.c.project_id.in_(project_ids), ~TURNS.c.begun)
         return {row.task_id: row.place for row in await fetch_rows(self.database, query, turn_time(now))}
 
     async def request_abort(self, task_id: str, status: TaskStatus, summary: str) -> bool:
-        """Abort a task: a RUNNING one at the next safe point, a FAILED one at once, with this `status`.
+        """Abort a RUNNING task at the next safe point, or end a FAILED task immediately with `status`.
 
-        `summary` says how far the task got. It follows the reason of the failure. Returns False if the task has ended.
-        It overtakes a rejection that has not begun.
+        `summary` describes the task's progress, and is appended to its failure message. An abort overrides a rejection
+        that has not started. Returns False if the task has already ended.
         """
         async with self.database.write() as connection:
             done = await connection.execute(
@@ -373,7 +374,7 @@ class Store:
 
 
 async def insert_project(connection: AsyncConnection, project_id: str, name: str, at: datetime) -> None:
-    """Write a project. Raises UsageError if there already is one of that name."""
+    """Insert a project. Raises UsageError if the name is already in use."""
     existing = await connection.scalar(select(project.c.id).where(project.c.name == name))
     if existing is not None:
         raise UsageError(
@@ -383,9 +384,9 @@ async def insert_project(connection: AsyncConnection, project_id: str, name: str
 
 
 async def insert_task(connection: AsyncConnection, new: Task) -> None:
-    """Write the task, its plan and its WAITING sub-steps. Raises IntegrityError while another task runs.
+    """Insert a task with its plan and WAITING sub-steps. Raises IntegrityError if another task is running.
 
-    Raises BusyError while someone creates or deletes the cluster.
+    Raises BusyError if the cluster is being created or deleted.
     """
     await require_available_in(connection, new.cluster_id)
     rows = [
@@ -436,12 +437,11 @@ _REMOVING = "it is being deleted"
 
 
 async def set_access(database: Database, cluster_id: str, access: str) -> None:
-    """Store how to reach an adopted cluster."""
+    """Store the encrypted connection settings of an adopted cluster."""
     await write_rows(database, update(cluster).where(cluster.c.id == cluster_id).values(access=access))
 
 
 async def set_created(database: Database, cluster_id: str, at: datetime) -> None:
-    """Make the cluster available."""
     await write_rows(database, _build_status_update(cluster_id, ClusterStatus.AVAILABLE, None, at))
 
 
@@ -452,9 +452,9 @@ async def require_idle(database: Database, found: Cluster) -> None:
 
 
 async def begin_removal(database: Database, found: Cluster, at: datetime) -> None:
-    """Mark the cluster, so that no task can begin on it any more. Raises BusyError as `require_idle`.
+    """Mark a cluster as being deleted, so that no task can start. Raises BusyError if it is not idle.
 
-    The caller holds the cluster's lease.
+    The caller must hold the cluster lease.
     """
     async with database.write() as connection:
         await _require_idle(connection, found)
@@ -462,7 +462,7 @@ async def begin_removal(database: Database, found: Cluster, at: datetime) -> Non
 
 
 def require_available(name: str, status: ClusterStatus) -> None:
-    """Raise BusyError for a cluster that someone creates or deletes."""
+    """Raise BusyError if the cluster is being created or deleted."""
     if status is ClusterStatus.AVAILABLE:
         return
     creating = status is ClusterStatus.CREATING
@@ -487,7 +487,7 @@ def require_free(cluster: Cluster) -> None:
 
 
 async def require_available_in(connection: AsyncConnection, cluster_id: str | ScalarSelect[str]) -> None:
-    """Raise BusyError unless a task may start. Call this in the transaction that writes the task."""
+    """Raise BusyError if the cluster is being created or deleted. Call this in the transaction that adds a task."""
     row = (await connection.execute(select(cluster.c.name, cluster.c.status).where(cluster.c.id == cluster_id))).first()
     if row is not None:
         require_available(row.name, ClusterStatus(row.status))
@@ -524,10 +524,9 @@ def _build_status_update(cluster_id: str, status: ClusterStatus, reason: str | N
 
 
 async def set_policy(database: Database, task_id: str, change: Callable[[Policy], Policy], *, approved: bool) -> bool:
-    """Replace the task's policy by the result of `change`. `approved`: also approve its canary.
+    """Apply `change` to a task's policy atomically. With `approved`, also approve its canary.
 
-    Two changes at once do not overwrite each other. Returns False if the task has ended (except as FAILED), or if
-    someone has aborted it or rejected its canary.
+    Returns False if the task has ended (other than as FAILED), was aborted, or had its canary rejected.
     """
     unfinished = (
         task.c.id == task_id,
@@ -545,7 +544,7 @@ async def set_policy(database: Database, task_id: str, change: Callable[[Policy]
         if approved:
             values["approved"] = True
         if not row.paused:
-            # The old reason to wait may be wrong now. The executor checks the new policy.
+            # Clear the stale wait reason. The executor checks the new policy.
             values |= {"hold_until": None, "waiting_for": None}
         await connection.execute(update(task).where(*unfinished).values(values | {"revision": task.c.revision + 1}))
         return True

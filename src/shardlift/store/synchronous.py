@@ -1,8 +1,8 @@
-"""SQLite connections that work in the thread of the event loop, instead of in a thread of their own.
+"""SQLite connections that run on the event loop thread instead of a worker thread.
 
-Simulated runs need this: with threads we could not repeat a run exactly, and virtual time could not wait for a
-statement. An emulator whose database is in memory uses them because they are faster. Statements, schema and
-transactions are those of the real store.
+Simulations need them: threads would make runs nondeterministic, and virtual time cannot wait for a statement in another
+thread. An emulator with an in-memory database uses them for speed. The statements, schema and transactions are the same
+as in the real store.
 """
 
 from __future__ import annotations
@@ -18,9 +18,9 @@ from sqlalchemy.util.concurrency import in_greenlet
 
 
 class Gate(Protocol):
-    """Its methods run before each statement and after each commit. They can raise, to simulate a killed process.
+    """Hooks that run before each statement and after each commit. They can raise to simulate a killed process.
 
-    `locking` comes before the statement with which a transaction takes the right to write.
+    `locking` runs before the statement that acquires the write lock.
     """
 
     def before(self) -> None: ...
@@ -31,7 +31,7 @@ class Gate(Protocol):
 
 
 class OpenGate:
-    """A gate that does nothing."""
+    """Connection hooks that do nothing."""
 
     def before(self) -> None:
         """Do nothing."""
@@ -44,10 +44,10 @@ class OpenGate:
 
 
 class SynchronousConnection(sqlite3.Connection):
-    """A connection for SQLAlchemy's asynchronous SQLite engine that never waits.
+    """A connection for SQLAlchemy's async SQLite engine that runs statements without yielding.
 
-    The usual connections send each statement to another thread and wait for it, which takes longer than the statement.
-    If someone closes the connection, as if its process had died, SQLite rolls an open transaction back.
+    Regular connections hand each statement to another thread, which takes longer than the statement itself. Closing the
+    connection, for example to simulate a process crash, rolls back any open transaction.
     """
 
     def __init__(self, path: Path, gate: Gate) -> None:
@@ -65,15 +65,15 @@ class SynchronousConnection(sqlite3.Connection):
         self.gate.committed()
 
     def rollback(self) -> None:
-        with suppress(sqlite3.ProgrammingError):  # it is closed
+        with suppress(sqlite3.ProgrammingError):  # The connection is already closed.
             super().rollback()
 
 
 class _Nothing:
-    """An awaitable that ends at once."""
+    """An awaitable that completes immediately."""
 
     def __await__(self) -> Generator[Any, Any, Any]:
-        return iter(())  # type: ignore[return-value]  # it yields nothing, so nobody sends to it
+        return iter(())  # type: ignore[return-value]  # never yields, so `send` is not needed
 
 
 _NOTHING: Awaitable[Any] = _Nothing()
@@ -87,7 +87,7 @@ class _Cursor(sqlite3.Cursor):
         return self._run(super().executemany, arguments)
 
     def _run(self, statement: Any, arguments: tuple[Any, ...]) -> _Cursor:
-        gate: Gate = self.connection.gate  # type: ignore[attr-defined]  # it is ours
+        gate: Gate = self.connection.gate  # type: ignore[attr-defined]  # set by our subclass
         if arguments[0] == "BEGIN IMMEDIATE":
             gate.locking()
         gate.before()

@@ -1,4 +1,4 @@
-"""The tables. All times are UTC. No query looks into JSON columns."""
+"""Database table definitions. All timestamps are UTC, and no query inspects the contents of JSON columns."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ metadata = MetaData(
 
 
 class UtcTime(TypeDecorator[datetime]):
-    """A time with a zone. SQLite itself stores no zone."""
+    """A timezone-aware datetime column, normalized to UTC because SQLite does not store time zones."""
 
     impl = DateTime(timezone=True)
     cache_ok = True
@@ -53,7 +53,7 @@ class UtcTime(TypeDecorator[datetime]):
         return None if value is None else value.replace(tzinfo=UTC) if value.tzinfo is None else value.astimezone(UTC)
 
 
-# SQLite's integers have 64 bits, whatever their type is called.
+# SQLite integers are always 64-bit, regardless of the declared type.
 Bytes = BigInteger().with_variant(Integer, "sqlite")
 
 
@@ -76,13 +76,13 @@ access_key = Table(
     Column("ak", String(64), primary_key=True),
     Column("project_id", ForeignKey("project.id"), nullable=False, index=True),
     Column("name", String(64), nullable=False, server_default=""),
-    # To check a signature we need the secret itself, so we encrypt it (store.encryption). Of tokens we store a digest.
+    # Signature checks need the secret itself, so it is encrypted (store.encryption). Tokens are stored as digests.
     Column("secret", Text, nullable=False),
     Column("token_sha256", String(64), nullable=False, unique=True),
     Column("created_at", UtcTime, nullable=False),
     Column("last_used_at", UtcTime),
     Column("administrator", Boolean, nullable=False, server_default=false()),
-    # It may only look. Older processes do not know that, so its secrets are stored in a form that they refuse.
+    # A read-only key. Older processes ignore this flag, so its secrets are stored in a form that they reject.
     Column("viewer", Boolean, nullable=False, server_default=false()),
     # The old secrets after a rotation. They are valid until `previous_until`.
     Column("previous_secret", Text),
@@ -99,30 +99,30 @@ agency = Table(
     Column("created_at", UtcTime, nullable=False),
 )
 
-# People who are signed in to the page, and links that sign people in. Of their tokens we store a digest.
+# Web UI sessions and sign-in links. Tokens are stored as digests.
 session = Table(
     "session",
     metadata,
     Column("token_sha256", String(64), primary_key=True),
     Column("kind", String(8), nullable=False),
-    # None: all projects.
+    # NULL means all projects.
     Column("project_id", String(32)),
     Column("role", Integer, nullable=False),
     Column("person", String(64), nullable=False),
-    # The session ends with this access key. Empty for none.
+    # The session expires with this access key token. Empty if there is no key.
     Column("key_sha256", String(64), nullable=False),
     Column("until", UtcTime, nullable=False),
-    # Who has signed in without a key, or has shared the link. Older versions leave it empty.
+    # The account that signed in without a key, or that shared the link. Earlier releases leave it empty.
     Column("account", String(64), nullable=False, server_default=""),
-    # The shared link with which a guest or a wall has come.
+    # The shared link that created this guest or wall display session.
     Column("link_sha256", String(64), nullable=False, server_default=""),
 )
 
-# Messages about tasks. `next_at`: when to try the next time; none once the message was sent or given up.
+# Task notifications. `next_at` is the next delivery attempt, or NULL once the notification is sent or abandoned.
 notice = Table(
     "notice",
     metadata,
-    # No foreign key: the message about a task must arrive although its cluster is gone.
+    # No foreign key, because a notification must be delivered even if its cluster is deleted.
     Column("task_id", String(36), primary_key=True),
     Column("event", String(64), primary_key=True),
     Column("channel", String(8), primary_key=True),
@@ -132,7 +132,7 @@ notice = Table(
     Column("next_at", UtcTime),
 )
 
-# We only add rows, and remove old ones. A trigger refuses changes.
+# Append-only, except for pruning old rows. A trigger rejects updates.
 audit = Table(
     "audit",
     metadata,
@@ -151,25 +151,25 @@ audit = Table(
     Column("outcome", String(16), nullable=False),
     Column("code", String(32), nullable=False),
     Column("request_id", String(64), nullable=False),
-    # The digest of the record, and of the one before it (store.audit_chain). Records of older versions have none.
+    # The digests of the preceding record and of this one (store.audit_chain). Empty for records of earlier releases.
     Column("previous", String(64), nullable=False, server_default=""),
     Column("digest", String(64), nullable=False, server_default=""),
     Index("ix_audit_of_project", "project_id", "signin", "id"),
     sqlite_autoincrement=True,
 )
 
-# The newest record of each project and kind. The row "" has that of the whole log: a writer locks it first, so ids grow
-# in the order of the commits. The row "start" has the last record without a digest.
+# The latest record of each project and kind. The row "" tracks the whole log: writers lock it first, so IDs increase in
+# commit order. The row "start" marks the last record without a digest.
 audit_chain = Table(
     "audit_chain",
     metadata,
     Column("name", String(64), primary_key=True),
-    # 0 once the record is too old and Shardlift has removed it.
+    # 0 once the record has expired and been deleted.
     Column("record_id", Integer, nullable=False),
     Column("digest", String(64), nullable=False),
 )
 
-# How far each export of the audit log is. Until `next_at`, one process sends records, or all wait after a failure.
+# The position of each audit log export. Until `next_at`, it is claimed by one process or backing off after a failure.
 audit_export = Table(
     "audit_export",
     metadata,
@@ -194,17 +194,17 @@ cluster = Table(
     Column("created_at", UtcTime, nullable=False),
     Column("updated_at", UtcTime, nullable=False),
     Column("failed_reason", Text),
-    # The harmless fields of its traffic hook, and the whole hook, encrypted (store.hooks).
+    # The non-sensitive fields of the traffic hook, and the complete hook in encrypted form (store.hooks).
     Column("traffic_hook", JSON(none_as_null=True)),
     Column("traffic_hook_sealed", Text),
-    # How to reach an adopted cluster, encrypted.
+    # The encrypted connection settings of an adopted cluster.
     Column("access", Text),
-    # Its snapshot settings, and up to which time Shardlift has taken automatic snapshots.
+    # The snapshot settings, and the time up to which automatic snapshots have been taken.
     Column("snapshot_settings", JSON(none_as_null=True)),
     Column("snapshots_until", UtcTime),
     # A `model.verification.Verifications` as JSON.
     Column("repository_verifications", Text),
-    # Only processes of this site reach its hosts.
+    # Only processes in this site can reach the cluster's hosts.
     Column("site", String(64), nullable=False, server_default=""),
     # A `model.Kept` as JSON, while a rollback is possible.
     Column("kept", Text),
@@ -216,7 +216,7 @@ cluster = Table(
 
 
 def in_site(site: str | None) -> ColumnElement[bool]:
-    """Return the condition that a cluster is in the site; None: in any."""
+    """Return the condition that limits a query to the clusters of one site. None means all sites."""
     return true() if site is None else cluster.c.site == site
 
 
@@ -225,7 +225,7 @@ def filter_project(table: Table, project_id: str | None) -> list[ColumnElement[b
     return [] if project_id is None else [table.c.project_id == project_id]
 
 
-# Facts about a snapshot that the engine does not store. Only the engine knows which snapshots exist.
+# Snapshot metadata that the engine does not store. The engine remains the authority on which snapshots exist.
 snapshot_note = Table(
     "snapshot_note",
     metadata,
@@ -235,7 +235,7 @@ snapshot_note = Table(
     Column("automatic", Boolean, nullable=False),
 )
 
-# `cluster_id` is no foreign key, because these rows must outlive a lost cluster.
+# `cluster_id` is not a foreign key, because these rows must outlive a lost cluster.
 snapshot_objects = Table(
     "snapshot_objects",
     metadata,
@@ -262,7 +262,7 @@ node = Table(
     Column("image_id", String(64), nullable=False),
     Column("rest_url", String(512)),
     UniqueConstraint("cluster_id", "name"),
-    # Shardlift chose these addresses itself. Existing clusters can be in private networks with the same addresses.
+    # Only addresses that Shardlift assigns are unique. Adopted clusters can be in overlapping private networks.
     _build_unique_index("uq_node_own_address", "address", "http_port", where="rest_url IS NULL"),
 )
 
@@ -294,16 +294,16 @@ task = Table(
     Column("at_rest", Boolean, nullable=False, server_default=false()),
     Column("hold_until", UtcTime),
     Column("waiting_for", Text),
-    # While it is set, a constraint keeps the task `at_rest`. So an older process cannot begin it.
+    # While this is set, a constraint keeps the task `at_rest`, so that an older process cannot start it.
     Column("to_prepare", String(16)),
     Index("ix_task_of_cluster", "cluster_id", "kind", "sequence"),
     Index("ix_task_newest", "cluster_id", "sequence"),
-    # At most one running task per cluster, even if many people submit one at once.
+    # At most one running task per cluster, even with concurrent requests.
     _build_unique_index("uq_task_running", "cluster_id", where="status = 'RUNNING'"),
 )
 
-# A `model.job.Job`. `task_id` is the last of `task_ids`. No foreign keys: `history.py` keeps the tasks of a job, and a
-# job ends if the one that it comes `after` is gone.
+# A `model.job.Job`. `task_id` is the last of `task_ids`. It and `after` are not foreign keys: `history.py` retains a
+# job's tasks, and a job ends if its predecessor is deleted.
 job = Table(
     "job",
     metadata,
@@ -335,7 +335,7 @@ job = Table(
     _build_unique_index("uq_job_running", "cluster_id", "kind", where="status = 'RUNNING' AND NOT aborting"),
 )
 
-# Upgrade paths of earlier releases, which may still work on the same PostgreSQL (`earlier_paths.py`).
+# Upgrade paths of earlier releases, which may still be using the same PostgreSQL database (`earlier_paths.py`).
 route = Table(
     "route",
     metadata,
@@ -353,7 +353,7 @@ route = Table(
     Column("ended_at", UtcTime),
     Column("waiting_for", Text),
     Column("look_at", UtcTime),
-    # It begins once this other one has succeeded. No foreign key: if that one is gone, this one ends.
+    # The path that must succeed first. Not a foreign key: if that path is deleted, this one ends.
     Column("after", String(36)),
     _build_unique_index("uq_route_running", "cluster_id", where="status = 'RUNNING'"),
 )
@@ -383,9 +383,9 @@ step = Table(
     Column("end", UtcTime),
     Column("evidence", JSON, nullable=False),
     Column("progress", JSON, nullable=False),
-    # The task's revision at the last change of this row. So a client can read only newer changes.
+    # The task's revision when this row last changed, so that readers can fetch only newer changes.
     Column("revision", Integer, nullable=False, server_default="0"),
-    # From this index alone, a query can see which nodes are done.
+    # A covering index for finding the nodes that are done.
     Index("ix_step_of_node", "task_id", "node", "status", "begin"),
 )
 

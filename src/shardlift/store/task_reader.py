@@ -1,4 +1,4 @@
-"""Tasks with their sub-steps. A task of 1,000 nodes has 13,000, and people and programs ask for it all the time."""
+"""Cached loading of tasks. They are polled frequently, and a task for 1,000 nodes has 13,000 sub-steps."""
 
 from __future__ import annotations
 
@@ -19,9 +19,9 @@ _CHANGED = select(step).where(step.c.task_id == bindparam("of_task"), step.c.rev
 
 
 class TaskReader:
-    """Remembers the tasks that it has read last, and reads only sub-steps that have changed since.
+    """A cache of recently read tasks that reloads only the sub-steps that have changed.
 
-    Each write gives a sub-step the new revision of its task. A plan never changes.
+    Every write stamps the sub-step with its task's new revision. Plans never change.
     """
 
     def __init__(self) -> None:
@@ -30,7 +30,7 @@ class TaskReader:
     async def of_rows(
         self, connection: AsyncConnection, rows: Sequence[Row[Any]], *, brief: bool = False
     ) -> tuple[Task, ...]:
-        """Return the tasks of these rows, as the transaction sees them. `brief`: no sub-steps after a success."""
+        """Build tasks from rows, as this transaction sees them. With `brief`, successful tasks have no sub-steps."""
         found = {row.id: task_from(row, ()) for row in rows if brief and row.status == str(TaskStatus.SUCCESS)}
         wanted = [(row, self._known.get(row.id)) for row in rows if row.id not in found]
         new = [row for row, known in wanted if known is None or known.revision > row.revision]
@@ -43,7 +43,7 @@ class TaskReader:
 
 
 async def whole(connection: AsyncConnection, rows: Sequence[Row[Any]]) -> tuple[Task, ...]:
-    """Return the tasks of these rows, with all sub-steps from the database."""
+    """Build tasks from rows, loading all of their sub-steps from the database."""
     steps: dict[str, list[StepRow]] = defaultdict(list)
     query = select(step).where(step.c.task_id.in_([row.id for row in rows])).order_by(step.c.position)
     for row in await connection.execute(query) if rows else ():

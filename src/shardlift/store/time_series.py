@@ -1,4 +1,4 @@
-"""The time series of tasks in the database."""
+"""Storage of task time series."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from shardlift.store.tables import course, task
 
 
 async def series_of(database: Database, task_id: str) -> TimeSeries:
-    """Return the time series of a task. It is empty if no server has watched the task."""
+    """Return a task's time series, which is empty if no server has monitored the task."""
     text = await fetch_value(database, select(course.c.content).where(course.c.task_id == task_id))
     return TimeSeries() if text is None else from_json(TimeSeries, text)
 
 
 async def write_series(database: Database, series: Mapping[str, TimeSeries]) -> None:
-    """Replace the time series of these tasks, all in one transaction. Leaves out tasks that are gone."""
+    """Replace the time series of the given tasks in one transaction, skipping deleted tasks."""
     async with database.write() as connection:
         there = (await connection.scalars(select(task.c.id).where(task.c.id.in_(series)))).all()
         await connection.execute(delete(course).where(course.c.task_id.in_(there)))

@@ -1,4 +1,4 @@
-"""The queries for work: which task has its turn, which job is due, and which cluster has changes to revert."""
+"""Scheduling queries that find runnable tasks, due jobs, and clusters with changes to revert."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ from sqlalchemy import Boolean, Float, Integer, Select, Subquery, bindparam, cas
 
 from shardlift.store.tables import UtcTime, cluster, job, setting_change, step, task
 
-# The kind of a row in the undo log that describes a spare node: its name, and the whole node as JSON.
+# The undo log entry kind for a spare node. The entry holds the node's name, and the whole node as JSON.
 SPARE = "spare"
 HOSTS = "hosts"
 KEPT_FOR_RETRY = (SPARE, HOSTS)
-"""Kinds of changes that stay while a failed task can be retried: its spare nodes, and its files on hosts."""
+"""The kinds of changes that are retained while a failed task can be retried: spare nodes and files on hosts."""
 KEPT = "kept"
-"""The files that hosts keep for a rollback. They stay while `Cluster.kept` is set."""
+"""The undo log entry kind for rollback data on hosts, which is retained while `Cluster.kept` is set."""
 
 _LATER = task.alias()
 KEEPS_CANARY_OUT = (
@@ -29,7 +29,7 @@ KEEPS_CANARY_OUT = (
     .correlate(task)
     .exists()
 )
-"""Of a change and its task: it keeps shards or clients away from a rejected canary, also after a failure."""
+"""Matches undo log entries that keep shards or clients off a rejected canary, even after a failure."""
 
 LEASE_COLUMNS = (cluster.c.id, cluster.c.lease_owner, cluster.c.lease_until, cluster.c.epoch)
 
@@ -39,15 +39,15 @@ _NOW_S = bindparam("now_s", type_=Float)
 
 
 def turn_time(now: datetime) -> dict[str, object]:
-    """Return the parameters of all statements that contain `TURNS`."""
+    """Return the bind parameters for statements that use `TURNS`."""
     return {"now": now, "now_s": now.timestamp()}
 
 
 def _turns() -> Subquery[Any]:
-    """Select (task id, cluster id, project id, `begun`, `place`) of each RUNNING task that only waits for its turn.
+    """Build the subquery that ranks runnable tasks: (task ID, cluster ID, project ID, `begun`, `place`).
 
-    `place` counts from 1 in each project and site. Tasks that a process works on come first, so that no half-upgraded
-    node waits. Then come the oldest. A task that is idle, because it is paused or waits for its window, has no place.
+    `place` starts at 1 for each project and site. Tasks in progress come first, so that no node is left half upgraded,
+    followed by the oldest tasks. Tasks that are paused or waiting for a maintenance window are excluded.
     """
     begun = or_(task.c.aborting, task.c.at_rest.is_(False), cluster.c.lease_until >= _NOW_S)
     order = (case((begun, 0), else_=1), task.c.sequence)
@@ -79,16 +79,16 @@ ACTIVE_JOB = (job.c.status == "RUNNING") & ~job.c.aborting
 
 
 def due_values(now: datetime, kinds: Collection[str] | None, worker: str) -> dict[str, object]:
-    """Return the parameters of all statements that contain `DUE_JOBS`. `kinds` None: no job is due."""
+    """Return the bind parameters for statements that use `DUE_JOBS`. If `kinds` is None, no job is due."""
     return {"now": now, "kinds": list(kinds or ()), "any_job": kinds is not None, "worker": worker}
 
 
 def _due_jobs() -> Select[Any]:
-    """Select the cluster of each job that can advance now.
+    """Build the query for the cluster ID of each job that can make progress now.
 
-    Indices are rebuilt, or given back, before a task that has not begun. An upgrade path waits for each task, for the
-    retry of its own, for the job before it, and for its `look_at`. The `worker` of a comparison has its queries, and
-    comes first.
+    Index rebuilds and their cleanup run before a task that has not started. An upgrade path waits for any running task,
+    for the retry of its own failed task, for the preceding job, and for its `look_at` time. A comparison's `worker` has
+    priority, because it holds the queries.
     """
     other, hop, before = task.alias(), task.alias(), job.alias()
     runs = select(other.c.id).where(other.c.cluster_id == job.c.cluster_id, other.c.status == "RUNNING")
@@ -111,7 +111,7 @@ def _with_work() -> Select[Any]:
         select(setting_change.c.id)
         .join(task, task.c.id == setting_change.c.task_id)
         .where(setting_change.c.cluster_id == cluster.c.id, setting_change.c.restored.is_(False))
-        # Once someone aborts a failed task, we must revert these, too.
+        # Changes retained for a retry must also be reverted once the failed task is aborted.
         .where(or_(setting_change.c.kind.not_in(KEPT_FOR_RETRY), task.c.status != "FAILED", task.c.aborting))
         .where(or_(setting_change.c.kind != KEPT, cluster.c.kept.is_(None)))
         .where(~KEEPS_CANARY_OUT)

@@ -1,4 +1,4 @@
-"""A cluster's upgrades and their recoveries, without their plans and sub-steps."""
+"""A lightweight history of a cluster's upgrades, rollbacks and rejections, without plans or sub-steps."""
 
 from __future__ import annotations
 
@@ -16,8 +16,9 @@ _KINDS = (TaskKind.UPGRADING, TaskKind.ROLLING_BACK, TaskKind.REJECTING)
 
 @dataclass(frozen=True, slots=True)
 class UpgradeRecord:
-    """An upgrade task. `recovery`: the kind of the task that undoes it, if any.
+    """A summary of an upgrade task.
 
+    `recovery`: the kind of the task that undoes it, if any.
     `is_unfinished`: the upgrade, or its latest recovery, is running or can be retried.
     """
 

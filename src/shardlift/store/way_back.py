@@ -1,4 +1,4 @@
-"""The way back in the database: the files that hosts keep, and the task that turns another one round."""
+"""Storage of rollback data records and of the recovery tasks that undo an upgrade."""
 
 from __future__ import annotations
 
@@ -24,16 +24,16 @@ from shardlift.store.turns import ACTIVE_JOB, KEPT
 
 
 class WayBackJournal(Journal):
-    """The writes of the executor for the way back. Like all others, they need the cluster lease."""
+    """A journal with the executor's writes for rollbacks and rejections. They require the cluster lease."""
 
     @classmethod
     def of(cls, journal: Journal) -> Self:
-        return cls(journal._database, journal.lease)  # noqa: SLF001  (its own base class)
+        return cls(journal._database, journal.lease)  # noqa: SLF001  (attribute of the base class)
 
     async def keeping(self, kept: Kept) -> None:
-        """Record that the hosts keep files. Call this before the first one is there.
+        """Record that the hosts have rollback data. Call this before saving any.
 
-        The row in the undo log outlives `Cluster.kept`, until each host has freed them.
+        The undo log entry outlives `Cluster.kept`, until every host has deleted its data.
         """
         mine = (setting_change.c.task_id == kept.task_id, setting_change.c.kind == KEPT, ~setting_change.c.restored)
         async with self._fenced() as connection:
@@ -42,12 +42,15 @@ class WayBackJournal(Journal):
             await self._set_kept(connection, to_json(kept))
 
     async def kept(self) -> Kept | None:
-        """Return `Cluster.kept` as it is now."""
+        """Return the cluster's current rollback data record, or None."""
         text = await fetch_value(self._database, select(cluster.c.kept).where(cluster.c.id == self.lease.cluster_id))
         return None if text is None else from_json(Kept, text)
 
     async def give_up_kept(self, *, idle: bool = False) -> None:
-        """End the way back. The runner then frees the files. `idle`: raise BusyError while a task runs."""
+        """Clear the rollback data record, so that the runner deletes the files from the hosts.
+
+        With `idle`, raise BusyError if a task is running.
+        """
         async with self._fenced() as connection:
             await self._set_kept(connection, None)
             if idle and await find_running_task(connection, self.lease.cluster_id) is not None:
@@ -57,7 +60,7 @@ class WayBackJournal(Journal):
         await connection.execute(update(cluster).where(cluster.c.id == self.lease.cluster_id).values(kept=text))
 
     async def abandoned(self) -> tuple[AbandonedHistory, ...]:
-        """Return the current `Cluster.abandoned`."""
+        """Return the periods of cluster history that manual rollbacks discarded (`Cluster.abandoned`)."""
         async with self._database.read() as connection:
             return await read_histories(connection, self.lease.cluster_id)
 
@@ -68,18 +71,18 @@ class WayBackJournal(Journal):
     async def record_repositories(
         self, rollback_id: str, exposed: Mapping[str, Sequence[str]] | None, clean: frozenset[str]
     ) -> None:
-        """Store these fields of the rollback's `AbandonedHistory`."""
+        """Store the exposed and clean snapshot repositories in the rollback's `AbandonedHistory`."""
         async with self._fenced() as connection:
             await record_repositories(connection, rollback_id, exposed, clean)
 
     async def changes_of(self, task_id: str) -> tuple[SettingChange, ...]:
-        """Return all that a task has changed, the oldest first, whether it is reverted or not."""
+        """Return all undo log entries of a task, oldest first, including reverted ones."""
         return tuple(change for change, _ in await changes_of(self._database, task_id))
 
     async def turn_round(self, back: Task, message: str) -> None:
-        """End the running task as FAILED for good, and store the one that undoes it.
+        """Mark the running task as permanently FAILED, and store the recovery task that undoes it.
 
-        One transaction does both, so no other task comes between them, and nobody reverts a setting meanwhile.
+        Both happen in one transaction, so no other task can start and no setting is reverted in between.
         """
         async with self._fenced() as connection:
             await connection.execute(build_task_end(back.plan.undoes, TaskStatus.FAILED, message, back.created_at))
@@ -87,7 +90,7 @@ class WayBackJournal(Journal):
 
 
 async def add_way_back(database: Database, back: Task) -> None:
-    """Store a task that undoes one that has ended. Raises BusyError while another task runs."""
+    """Store a task that undoes a finished upgrade. Raises BusyError if another task is running."""
     try:
         async with database.write() as connection:
             await insert_way_back(connection, back)
@@ -96,7 +99,7 @@ async def add_way_back(database: Database, back: Task) -> None:
 
 
 async def insert_way_back(connection: AsyncConnection, back: Task) -> None:
-    """Nobody can retry the undone task any more, and its upgrade path ends."""
+    """Insert a recovery task, prevent retries of the task that it undoes, and abort any active upgrade path."""
     failed = (task.c.id == back.plan.undoes, task.c.status == str(TaskStatus.FAILED))
     await connection.execute(update(task).where(*failed).values(aborting=True, revision=task.c.revision + 1))
     path = (job.c.cluster_id == back.cluster_id, job.c.kind == JobKind.UPGRADE, ACTIVE_JOB)

@@ -1,1 +1,1 @@
-"""Requests about clusters: create, adopt, check and repair them."""
+"""Services that create, adopt, check and repair clusters."""

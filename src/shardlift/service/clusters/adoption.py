@@ -1,4 +1,4 @@
-"""Adopts clusters that somebody else has created, and forgets them. Neither changes anything on the cluster."""
+"""Adoption and unregistration of existing clusters. Neither operation modifies the cluster."""
 
 from __future__ import annotations
 
@@ -35,12 +35,12 @@ from shardlift.text.remedy import advise
 if TYPE_CHECKING:  # slow to import
     from shardlift.hosts.agent.systemd import EngineFound
 
-_STEM_MAX = 27  # a name has up to 32 characters
+_STEM_MAX = 27  # Leaves room for a suffix: cluster names are limited to 32 characters.
 
 
 @dataclass(frozen=True, slots=True)
 class NodePlace:
-    """Where a node is installed: `deb`, `rpm`, `docker`, `tar` ..., and its folders (home, data, logs)."""
+    """A node's installation type (such as `deb`, `rpm`, `docker` or `tar`) and its home, data and log directories."""
 
     installed_as: str
     folders: Mapping[str, str]
@@ -48,9 +48,11 @@ class NodePlace:
 
 @dataclass(frozen=True, slots=True)
 class Adopted:
-    """An adopted cluster. `places`: by node name. `silent`: nodes that do not answer at their own URL.
+    """The result of adopting a cluster.
 
-    `reached`: how many nodes answer at their own URL, or at a given one.
+    `places`: the installation details, by node name.
+    `silent`: the nodes that are unreachable at their own URL.
+    `reached`: the number of nodes that respond at their own URL or at one from the request.
     """
 
     cluster: Cluster
@@ -60,7 +62,7 @@ class Adopted:
 
 
 class OtherClusterError(UsageError):
-    """The name belongs to another cluster. `free`: a name that no cluster has."""
+    """Raised when a different cluster is already registered under the name. `free` is an unused name."""
 
     def __init__(self, name: str, free: str, evidence: str) -> None:
         super().__init__(
@@ -75,7 +77,7 @@ class OtherClusterError(UsageError):
 
 @guarded
 class Adoption:
-    """Adopts and forgets clusters. `held` takes a cluster's lease."""
+    """The service that adopts and unregisters clusters. `held` acquires a cluster's lease."""
 
     def __init__(
         self, store: Store, backend: Backend, encryption: Encryption, clock: Clock, settings: Settings, *,
@@ -90,13 +92,13 @@ class Adoption:
 
     @needs(Right.ADOPT)
     async def adopt(self, project_id: str, name: str, access: Access, *, replaces: bool = False) -> Adopted:
-        """Read the cluster, and store its nodes and its login. Does the same again for a cluster that is known.
+        """Discover a cluster and store its nodes and credentials, or update them if it is already registered.
 
-        With an SSH login, it also finds out how each node is installed on its host. Raises UsageError if nothing usable
-        answers, EngineError if the cluster refuses the login, and DriverError if a host does.
+        With SSH credentials, also detect how each node is installed. Raises UsageError if there is no usable response,
+        EngineError if the cluster rejects the credentials, and DriverError if a host rejects them.
 
-        Raises OtherClusterError if the name belongs to another cluster. With `replaces`, Shardlift forgets that one
-        instead, so that the new one inherits nothing from it.
+        Raises `OtherClusterError` if the name belongs to a different cluster. With `replaces`, that cluster is removed
+        from the database instead, so that the new one inherits nothing from it.
         """
         check_own_name(name)
         before = await self._known(project_id, name)
@@ -115,7 +117,7 @@ class Adoption:
             other, before = before, None
         attribute = zone_attribute(found.settings, members, before.nodes if before else ())
         driver, site = select_driver(known), self._settings.site
-        if kind_of(driver).bound:  # like a cluster that was created here
+        if kind_of(driver).bound:  # Bound to this state directory, like a cluster created here.
             site = home_id(self._settings.home) if self._store.database.shared else ""
         cluster = cluster_of(name, members, attribute, self._clock.now(), self._image_id)
         cluster = _with_ids(replace(cluster, project_id=project_id, site=site), urls, before)
@@ -126,7 +128,7 @@ class Adoption:
             self._encryption.prepare(await connection.run_sync(key_ids))
         cluster = replace(cluster, access=seal_access(self._encryption, cluster, known), driver=driver)
         if other is not None:
-            await require_idle(self._store.database, other)  # at once: the lease of a task would keep us waiting
+            await require_idle(self._store.database, other)  # Fail early instead of waiting for a task's lease.
             await despite_late_renewals(lambda: self._supplant(other, cluster))
         elif before is None:
             await self._store.add_cluster(cluster)
@@ -140,7 +142,7 @@ class Adoption:
         )
 
     async def _discover(self, access: Access) -> DiscoveredCluster:
-        """Read a cluster through its URLs. With a login on its hosts, also find its systemd units."""
+        """Discover a cluster through its URLs. With host credentials, also find its systemd units."""
         from shardlift.engine.access import with_pinned  # noqa: PLC0415  (slow to import)
         from shardlift.engine.rest import enter, reachable  # noqa: PLC0415
 
@@ -172,7 +174,10 @@ class Adoption:
 
     @needs(Right.ADOPT)
     async def free_name(self, project_id: str | None, name: str, cluster_uuid: str | None = None) -> str:
-        """Return the name, or else one like it, that belongs to no cluster but the one with this id of the engine."""
+        """Return `name`, with a numeric suffix if a different cluster already uses it.
+
+        A name that belongs to the cluster with `cluster_uuid` counts as unused.
+        """
         _, known = await self._store.clusters(project_id)
         by_name = {one.name: one for one in known}
         like = itertools.chain([name], (f"{name[:_STEM_MAX]}-{at}" for at in itertools.count(2)))
@@ -181,14 +186,14 @@ class Adoption:
         )
 
     def _uuid(self, cluster: Cluster) -> str | None:
-        """Return the engine's id of the cluster. Early releases did not store it, and a master key can get lost."""
+        """Return the stored cluster UUID, or None if an early release did not store it or the master key is lost."""
         try:
             return access_of(self._encryption, cluster).cluster_uuid
         except ShardliftError:
             return None
 
     def _difference(self, known: Cluster, cluster_uuid: str | None, urls: Mapping[str, str]) -> str:
-        """Return what shows that the cluster with this id and these nodes is not the known one. Empty if it is."""
+        """Explain why the discovered cluster is not the registered one. Return an empty string if they match."""
         known_uuid = self._uuid(known)
         if known_uuid is not None and cluster_uuid is not None:
             same = known_uuid == cluster_uuid
@@ -204,31 +209,32 @@ class Adoption:
     async def _supplant(self, other: Cluster, cluster: Cluster) -> None:
         async with self._held(other.id) as lease:
             await self._require_restored(other, lease, advise("run `shardlift cluster forget {} --force`", other.name))
-            lease.over = True  # it goes with the cluster's row
+            lease.over = True  # The lease is deleted with the cluster's row.
             await self._store.add_cluster(cluster, instead_of=other)
 
     @needs(Right.SEE)
     async def refreshed(self, cluster: Cluster, *, keep: bool = True) -> Cluster:
-        """Return an adopted cluster with the releases that its nodes run now: people also upgrade nodes themselves.
+        """Return an adopted cluster with its current node versions, since operators can upgrade nodes manually.
 
-        `keep`: store them. Without an answer, or while a task runs, the cluster stays as it is.
+        With `keep`, also store the versions. The cluster is returned unchanged if it is unreachable or a task is
+        running.
         """
         if kind_of(cluster.driver).created or cluster.busy_with is not None:
             return cluster
         try:
             async with self._backend.engine(cluster) as engine:
                 members = await engine.nodes()
-        except EngineError:  # the check says so
+        except EngineError:  # The pre-upgrade check reports this error.
             return cluster
         found = self._with_node_ids(self.as_it_runs(cluster, members), members)
         if keep and found is not cluster:
             _, newest = await self._store.tasks(cluster.id, limit=1)
-            if not any(map(_may_be_retried, newest)):  # a retry needs to know what its nodes ran before
+            if not any(map(_may_be_retried, newest)):  # A retry needs the nodes' previous versions.
                 await self._store.replace_cluster(found)
         return found
 
     def _with_node_ids(self, cluster: Cluster, members: Sequence[NodeSeen]) -> Cluster:
-        """Return the cluster with the current node IDs. An emptied node has a new one."""
+        """Return the cluster with its current node IDs. A node gets a new ID when its data is wiped."""
         if cluster.access is None:
             return cluster
         access, names = access_of(self._encryption, cluster), {node.name for node in cluster.nodes}
@@ -239,7 +245,7 @@ class Adoption:
 
     @needs(Right.SEE)
     def as_it_runs(self, cluster: Cluster, members: Sequence[NodeSeen]) -> Cluster:
-        """Return the cluster with the releases of these members, if it is adopted and idle."""
+        """Return the cluster with the versions that `members` report. Only idle, adopted clusters are updated."""
         if kind_of(cluster.driver).created or cluster.busy_with is not None:
             return cluster
         by_name = {member.name: member for member in members}
@@ -261,13 +267,16 @@ class Adoption:
 
     @needs(Right.SEE)
     def units(self, cluster: Cluster) -> Mapping[str, str]:
-        """Return the systemd unit of each node, by its name. Empty unless Shardlift has found them over SSH."""
+        """Return the systemd units by node name. The result is empty unless they were discovered on the hosts."""
         login = access_of(self._encryption, cluster).ssh if cluster.driver in {SSH, HERE} else None
         return {} if login is None else login.units
 
     @needs(Right.ADOPT)
     def without_secrets(self, cluster: Cluster) -> Access:
-        """Return how Shardlift reaches the cluster, for a new login. Raises EngineError unless it is adopted."""
+        """Return the cluster's connection settings without secrets, as a basis for new credentials.
+
+        Raises EngineError if the cluster is not adopted.
+        """
         known = access_of(self._encryption, cluster)
         ssh = None if known.ssh is None else SshLogin(known.ssh.user, machine=known.ssh.machine)
         compose = ComposeProject(known.compose.directory, known.compose.host) if known.compose else None
@@ -281,7 +290,7 @@ class Adoption:
             return access
         try:
             known = access_of(self._encryption, before).compose
-        except ShardliftError:  # a lost master key must not prevent a new adoption
+        except ShardliftError:  # A lost master key must not prevent adopting the cluster again.
             return access
         if known is None or (known.directory, known.host) != (requested.directory, requested.host):
             return access
@@ -298,7 +307,10 @@ class Adoption:
         return node if same else replace(node, image_id=self._image_id(member))
 
     def _still_spare(self, before: Cluster, cluster: Cluster) -> Mapping[str, str]:
-        """Return the spare hosts that have no node now. A lost master key must not prevent a new login."""
+        """Return the spare hosts that do not run a node.
+
+        If the master key is lost, return none instead of failing, so that new credentials can still be stored.
+        """
         taken = {node.address for node in cluster.nodes}
         try:
             hosts = access_of(self._encryption, before).spare_hosts
@@ -307,7 +319,7 @@ class Adoption:
         return {host: zone for host, zone in hosts.items() if host not in taken}
 
     async def _with_unfinished(self, cluster: Cluster, access: Access, before: Cluster) -> tuple[Cluster, Access]:
-        """Keep the nodes that are down, if the retry of an upgrade or its rollback needs them."""
+        """Keep nodes that are down in the cluster record if a retry or rollback of an upgrade needs them."""
         present = {node.name for node in cluster.nodes}
         taken = {(node.address, node.http_port) for node in cluster.nodes}
         _, newest = await self._store.tasks(before.id, limit=1)
@@ -333,10 +345,13 @@ class Adoption:
 
     @needs(Right.ADOPT)
     async def forget(self, cluster: Cluster, lease: Lease, *, force: bool) -> None:
-        """Remove the cluster from the database. Raises BusyError while settings that Shardlift changed are in force."""
+        """Remove the cluster from the database.
+
+        Unless `force` is set, raises BusyError if Shardlift has not yet restored the settings that it changed.
+        """
         if not force:
             await self._require_restored(cluster, lease, "use --force")
-        lease.over = True  # it goes with the cluster's row
+        lease.over = True  # The lease is deleted with the cluster's row.
         await self._store.remove_cluster(cluster.id)
 
     async def _require_restored(self, cluster: Cluster, lease: Lease, by_force: str) -> None:
@@ -396,7 +411,7 @@ class Adoption:
         return known
 
     def _image_id(self, member: NodeSeen) -> str:
-        """Return the image of this release. The catalogue need not know what runs today."""
+        """Return the image ID for a node's release, or `engine:version` if the release is not in the catalog."""
         reference = f"{member.engine}:{member.version}"
         try:
             return self._backend.image(reference).id
@@ -405,7 +420,7 @@ class Adoption:
 
 
 def _with_ids(cluster: Cluster, urls: Mapping[str, str], before: Cluster | None) -> Cluster:
-    """Return the cluster with the ids that it had before, or with new ones, and with the URL of each node."""
+    """Return the cluster with IDs and node URLs filled in, reusing the IDs from `before` where possible."""
     known = before or replace(cluster, id=str(uuid.uuid4()), nodes=())
     ids, nodes = {node.name: node.id for node in known.nodes}, []
     for node in cluster.nodes:
@@ -420,6 +435,5 @@ def _may_be_retried(task: Task) -> bool:
 
 
 def _address(url: str) -> tuple[str, int]:
-    """Return host and port of a node's own URL."""
     host, _, port = url.partition("://")[2].rpartition(":")
     return host.strip("[]"), int(port)

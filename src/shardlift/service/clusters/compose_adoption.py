@@ -1,4 +1,4 @@
-"""Finds out how to reach the cluster in a Compose project."""
+"""Discovery of a cluster that runs in a Docker Compose project."""
 
 from __future__ import annotations
 
@@ -19,7 +19,10 @@ from shardlift.text.readable import some
 
 
 async def discover_compose_cluster(access: Access, settings: Settings) -> DiscoveredCluster:
-    """Read the cluster through its containers. A URL in `access` selects the service if there are several clusters."""
+    """Discover a cluster through its containers.
+
+    If the project contains several clusters, a URL in `access` selects the service to use.
+    """
     assert access.ssh is not None and access.compose is not None, "the request has a project"  # noqa: PT018
     if access.fingerprint is not None:
         raise UsageError(
@@ -52,7 +55,7 @@ async def discover_compose_cluster(access: Access, settings: Settings) -> Discov
     finally:
         await connection.close()
     _require_all_inside(members, services)
-    # A container ID would change with the next container.
+    # Do not name a node after its container ID, which changes when the container is recreated.
     names = {one.id: services[one.name] if one.named_by_container else one.name for one in members}
     nodes = {names[one.id]: project.nodes[services[one.name]] for one in members}
     node_urls = {name: urls[node.service] for name, node in nodes.items()}

@@ -1,4 +1,4 @@
-"""Creating and deleting clusters. Both act on hosts, so both hold the cluster lease."""
+"""Cluster creation and deletion. Both modify hosts, so both hold the cluster lease."""
 
 from __future__ import annotations
 
@@ -32,11 +32,11 @@ _log = structlog.get_logger(__name__)
 
 _NAME = re.compile(r"[A-Za-z][A-Za-z0-9_-]{0,31}")
 _OWN_NAME = re.compile(r"[A-Za-z][A-Za-z0-9_.-]{0,31}")
-_SHORTEST = 4  # the rule of CSS for clusters that it creates
+_SHORTEST = 4  # The same minimum that CSS applies to new clusters.
 _WITH_DATA = {InstanceType.ESS, InstanceType.COLD}
 _JOIN_POLL_S = 5.0
 _ROUND_S = 0.3
-# As CSS has them. No public text names its client nodes.
+# The node name patterns of CSS. The pattern for client nodes is not publicly documented.
 _NODE_NAMES = {
     InstanceType.ESS: "{}-ess-esn-{}-1",
     InstanceType.COLD: "{}-ess-cold-esn-{}-1",
@@ -46,13 +46,13 @@ _NODE_NAMES = {
 
 
 def check_name(name: str) -> None:
-    """Raises UsageError unless Shardlift may create a cluster of this name."""
+    """Raise UsageError if the name is not valid for a cluster that Shardlift creates."""
     if len(name) < _SHORTEST or not _NAME.fullmatch(name):
         raise _bad_name(name, f"use {_SHORTEST} to 32 letters, digits, - or _, starting with a letter")
 
 
 def check_own_name(name: str) -> None:
-    """Raises UsageError unless people may give this name to a cluster of their own, such as `dev` or `search.prod`."""
+    """Raise UsageError if the name is not valid for an adopted cluster. `dev` and `search.prod` are both valid."""
     if not _OWN_NAME.fullmatch(name):
         raise _bad_name(name, "use 1 to 32 letters, digits, - . or _, starting with a letter")
 
@@ -62,7 +62,7 @@ def _bad_name(name: str, remedy: str) -> UsageError:
 
 
 def validate(request: CreateCluster) -> None:
-    """Raises UsageError that names the first wrong field."""
+    """Validate a request to create a cluster. Raises UsageError for the first invalid field."""
     check_name(request.name)
     total = sum(group.count for group in request.groups)
     kind = kind_of(request.driver)
@@ -105,7 +105,7 @@ def validate(request: CreateCluster) -> None:
 
 
 class ClusterMaker:
-    """Creates and deletes clusters. `site`: that of new clusters, whose nodes run on this machine."""
+    """The service that creates and deletes clusters on this machine. New clusters are assigned to `site`."""
 
     def __init__(
         self, store: Store, leases: Leases, backend: Backend, settings: Settings, clock: Clock, *, site: str
@@ -118,10 +118,10 @@ class ClusterMaker:
         self._site = site
 
     async def create(self, request: CreateCluster) -> Cluster:
-        """Boot all nodes, and wait until they have joined and the cluster is green.
+        """Start all nodes, and wait until they have joined and the cluster is green.
 
-        A new cluster that fails is removed. If an earlier call for the same name was killed, this one continues it.
-        Then a failure removes nothing, because clients may have used the nodes since.
+        If creation fails, the new cluster is removed. If an earlier call for the same name was killed, this call
+        resumes it. In that case a failure removes nothing, because clients may have used the nodes in the meantime.
         """
         return await despite_late_renewals(lambda: self._create(request))
 
@@ -142,7 +142,7 @@ class ClusterMaker:
                     self._backend.register_cluster(cluster, request.simulation)
                     await self._boot(cluster, image, driver)
                     await set_created(self._store.database, cluster.id, self._clock.now())
-                else:  # another process was faster while we waited for the lease
+                else:  # Another process finished first while this one waited for the lease.
                     require_available(cluster.name, status)
             except (ShardliftError, asyncio.CancelledError):
                 if not continued and lease.certain():
@@ -151,14 +151,14 @@ class ClusterMaker:
         return await self._store.cluster(cluster.id)
 
     async def delete(self, cluster: Cluster) -> None:
-        """Stop all nodes and remove every file and row of the cluster. A killed deletion may be repeated.
+        """Stop all nodes and delete the cluster's files and database rows. Safe to repeat after an interruption.
 
-        Raises BusyError while a task runs on it. The lease is held throughout, and no task can begin meanwhile.
+        Raises BusyError while a task is running. The lease is held throughout, so no task can start in the meantime.
         """
         await despite_late_renewals(lambda: self._delete(cluster))
 
     async def _delete(self, cluster: Cluster) -> None:
-        await require_idle(self._store.database, cluster)  # before we wait for a lease that the task's runner holds
+        await require_idle(self._store.database, cluster)  # Fail early instead of waiting for a task's lease.
         driver = able(self._backend.hosts(cluster), Provisioner, "delete nodes")
         async with self._leases.held(cluster.id) as lease:
             await begin_removal(self._store.database, cluster, self._clock.now())
@@ -166,13 +166,13 @@ class ClusterMaker:
             spares = [spare_from(change.ours) for change in changes if change.kind == SPARE]
             nodes = (*spares, *cluster.nodes)
             ends = await asyncio.gather(*(driver.delete(node) for node in nodes), return_exceptions=True)
-            for failure in filter(None, ends):  # only now: the lease must cover the other deletions too
+            for failure in filter(None, ends):  # Raise only now, so that the lease covers all deletions.
                 raise failure
-            lease.over = True  # it goes with the cluster's row
+            lease.over = True  # The lease is deleted with the cluster's row.
             await self._store.remove_cluster(cluster.id)
 
     async def _undo(self, cluster: Cluster, driver: Provisioner, lease: Lease) -> None:
-        """Remove the new cluster. Its row stays if that fails, so that `cluster delete` can remove the rest."""
+        """Remove a partly created cluster. On failure, keep its row so that `cluster delete` can finish the cleanup."""
         left = False
         for node in cluster.nodes:
             try:
@@ -182,11 +182,14 @@ class ClusterMaker:
                 remedy = advise("run `shardlift cluster delete {}`", cluster.name)
                 _log.warning("node_not_removed", node=node.name, error=error.message, remedy=remedy)
         if not left:
-            lease.over = True  # it goes with the cluster's row
+            lease.over = True  # The lease is deleted with the cluster's row.
             await self._store.remove_cluster(cluster.id)
 
     async def _interrupted(self, request: CreateCluster, image: Image) -> Cluster | None:
-        """Return the cluster of that name whose creation has not ended. Raises UsageError if its options differ."""
+        """Return the partly created cluster with the requested name, if any.
+
+        Raises UsageError if its options differ.
+        """
         try:
             known = await self._store.cluster(request.name, request.project_id)
         except NotFoundError:
@@ -254,7 +257,7 @@ class ClusterMaker:
         async with self._backend.engine(cluster) as engine:
             for node in cluster.nodes:
                 await driver.create(node, image, seeds=cluster.nodes, heap_mib=cluster.heap_mib)
-                await asyncio.sleep(0)  # others want to go on, such as the renewal of leases
+                await asyncio.sleep(0)  # Yield to other coroutines, such as lease renewal.
             for node in cluster.nodes:
                 await driver.start(node, bootstrap=masters)
                 await asyncio.sleep(0)
@@ -290,7 +293,7 @@ class ClusterMaker:
 
 
 def _planned(request: CreateCluster) -> list[tuple[str, InstanceType, str]]:
-    """Return name, type and zone of each node."""
+    """Return the name, type and zone of each node to create."""
     return [
         (
             _NODE_NAMES[group.instance_type].format(request.name, number),
@@ -303,7 +306,7 @@ def _planned(request: CreateCluster) -> list[tuple[str, InstanceType, str]]:
 
 
 def _roles(instance_type: InstanceType, image: Image, *, dedicated: bool) -> tuple[str, ...]:
-    """The engine's role words; none means the engine's default (data, ingest and master-eligible)."""
+    """Return the engine roles for a node type. An empty tuple means the default: data, ingest and master-eligible."""
     opensearch_2 = image.engine is EngineKind.OPENSEARCH and image.version.major > 1
     if instance_type is InstanceType.MASTER:
         return ("cluster_manager",) if opensearch_2 else ("master",)

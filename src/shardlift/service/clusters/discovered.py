@@ -1,4 +1,4 @@
-"""The input of an adoption, and what it reads about the cluster before it stores anything."""
+"""Input validation and discovery results for cluster adoption."""
 
 from __future__ import annotations
 
@@ -16,7 +16,10 @@ _HOST = re.compile(r"\w[\w.-]{0,254}|[\da-fA-F]{0,4}(:[\da-fA-F.]{0,15}){2,7}")
 
 @dataclass(frozen=True, slots=True)
 class DiscoveredCluster:
-    """`urls`, `folders` and `kinds` are by node name. `silent`, `reached`: see `Adopted`."""
+    """The information collected about a cluster before it is adopted.
+
+    `urls`, `folders` and `kinds` are keyed by node name. For `silent` and `reached`, see `Adopted`.
+    """
 
     access: Access
     members: tuple[NodeSeen, ...]
@@ -29,7 +32,7 @@ class DiscoveredCluster:
 
 
 def with_hosts(access: Access, login: SshLogin | None, *, here: bool, project: ComposeProject | None) -> Access:
-    """Return the access with the way to its hosts: SSH, this machine, or neither. Raises UsageError."""
+    """Return `access` with its host access method set: SSH, local or none. Raises UsageError for invalid input."""
     if not access.urls and project is None:
         raise UsageError("the URL is missing", field="urls", remedy="specify a URL or a Compose project directory")
     if project is not None and not project.directory.isprintable():

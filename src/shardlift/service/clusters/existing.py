@@ -1,4 +1,4 @@
-"""Checks of clusters that Shardlift did not create. They need a URL and a login that may read, and store nothing."""
+"""Upgrade checks for unregistered clusters. They need only a URL and read-only credentials, and store nothing."""
 
 from __future__ import annotations
 
@@ -43,14 +43,16 @@ from shardlift.work.checking.path_check import check_hops, find_hops
 from shardlift.work.checking.reports import CheckReport, UpgradePathReport
 from shardlift.work.checking.threads import in_thread_if_large
 
-_NODE_GONE = {"NODE_LEFT", "NODE_RESTARTING"}  # why a copy is unassigned
+_NODE_GONE = {"NODE_LEFT", "NODE_RESTARTING"}  # Reasons that the engine gives for an unassigned shard copy.
 
 
 @dataclass(frozen=True, slots=True)
 class ExistingReport:
-    """The check of an existing cluster. `low_s` and `high_s`: how long its upgrade takes, None without a plan.
+    """The result of checking an unregistered cluster by its URL.
 
-    `refused`: what Shardlift could not read, because the login lacks a privilege. `is_local`: the URL is local.
+    `low_s`, `high_s`: the range of the estimated upgrade duration, or None if there is no plan.
+    `refused`: what could not be read because the account lacks a privilege.
+    `is_local`: whether the URL points to this machine.
     `path`: the upgrade path, if the target needs several hops or the request has `via`.
     """
 
@@ -66,7 +68,7 @@ class ExistingReport:
 
     @property
     def adopt_with(self) -> str | None:
-        """`compose` or `here`, if that option of `cluster adopt` fits the nodes."""
+        """The `cluster adopt` option to suggest for these nodes: `compose`, `here` or None."""
         if self.seen.readiness is not None and self.seen.readiness.containers:
             return "compose"
         return "here" if self.is_local and all(is_local_address(one.address) for one in self.cluster.nodes) else None
@@ -74,9 +76,9 @@ class ExistingReport:
 
 @needs(Right.CHECK_BY_URL)
 async def check_existing(backend: Backend, access: Access, request: UpgradeRequest) -> ExistingReport:
-    """Read the whole cluster once, apply every rule, and plan its upgrade. The request has no `cluster_id`.
+    """Observe the cluster once, apply every rule, and plan the upgrade. The request has no `cluster_id`.
 
-    Raises UsageError, NotFoundError and EngineError, and RefusedError if no upgrade path leads through `via`.
+    Raises UsageError, NotFoundError or EngineError. Raises RefusedError if no upgrade path leads through `via`.
     """
     from shardlift.engine.rest import enter  # noqa: PLC0415  (slow to import, and most commands do not need it)
 
@@ -102,7 +104,10 @@ async def check_existing(backend: Backend, access: Access, request: UpgradeReque
 
 
 def _resolve(backend: Backend, name: str, seen: Observation, request: UpgradeRequest) -> ResolvedUpgrade:
-    """A version alone, such as `3.4`, is one of the engine that runs there. It need not be in the catalog."""
+    """Resolve the target image and the hops for an observed cluster.
+
+    A bare version such as `3.4` refers to the engine that the cluster runs. It does not have to be in the catalog.
+    """
     catalog = backend.images()
     engine, latest = next_release({(node.engine, node.version) for node in seen.nodes}, catalog)
 
@@ -110,7 +115,7 @@ def _resolve(backend: Backend, name: str, seen: Observation, request: UpgradeReq
         named = backend.catalogue.plain(ref, engine)
         return host_release(named, catalog) or backend.image(named)
 
-    def image_of(node: NodeSeen) -> str:  # nodes that run the target already need no upgrade
+    def image_of(node: NodeSeen) -> str:  # Nodes that already run the target need no upgrade.
         return target.id if (node.engine, node.version) == (target.engine, target.version) else ""
 
     target, via = find_image(request.image or str(latest)), [find_image(ref) for ref in request.via]
@@ -127,10 +132,10 @@ async def _check_hop(
 
 
 def restart_under_way(seen: Observation) -> str | None:
-    """Return why someone seems to be restarting the nodes now, None if nobody does.
+    """Return evidence that someone is currently restarting nodes, or None if there is none.
 
-    Then a node is missing while shard allocation is held for it. Elasticsearch also lists nodes that someone has
-    registered for a shutdown.
+    The evidence is a missing node while shard allocation is restricted or, on Elasticsearch, a node that is registered
+    for shutdown.
     """
     if seen.leaving:
         return f"registered for shutdown: {', '.join(sorted(seen.leaving))}"
@@ -144,7 +149,7 @@ def restart_under_way(seen: Observation) -> str | None:
 def cluster_of(
     name: str, members: Sequence[NodeSeen], zone: str, at: datetime, image_of: Callable[[NodeSeen], str]
 ) -> Cluster:
-    """Return the cluster as it is, without ids of ours. `zone`: the attribute that has the zone of each node."""
+    """Build a cluster record from observed nodes, without Shardlift IDs. `zone` is the name of the zone attribute."""
     oldest = min(members, key=lambda node: node.release)
     return Cluster(
         id="",
@@ -180,13 +185,13 @@ def _node(seen: NodeSeen, image_id: str, attribute: str) -> Node:
 
 
 def instance_type_of(seen: NodeSeen) -> InstanceType:
-    """Return the CSS word for what the node does."""
+    """Return the CSS instance type that corresponds to the node's roles."""
     if seen.holds_data:
         return InstanceType.ESS
     return InstanceType.MASTER if seen.master_eligible else InstanceType.CLIENT
 
 
 def _duration_s(seen: Observation, forecast: Forecast) -> tuple[float, float]:
-    """Return a range for the whole upgrade: each node's restart, and the copies at the engine's recovery limit."""
+    """Return low and high estimates of the upgrade duration: node restarts plus copying at the recovery rate limit."""
     limit = size_bytes(seen.settings.effective(RECOVERY_LIMIT) or "")
     return guess_s(max((node.batch for node in forecast.nodes), default=0), forecast.size_bytes, limit)

@@ -1,4 +1,4 @@
-"""Traffic hooks: validated, tried if that changes nothing, and stored."""
+"""Validation and storage of traffic hooks. A hook is also tested if that has no side effects."""
 
 from __future__ import annotations
 
@@ -29,9 +29,10 @@ _PLACEHOLDER = re.compile(r"\{([^{}]*)\}")
 
 @dataclass(frozen=True, slots=True)
 class HookSet:
-    """The cluster with its new hook. `out`: nodes that an earlier hook has left out of the load balancer.
+    """The result of setting a cluster's traffic hook.
 
-    `tried`: Shardlift has asked the load balancer, and it knows every node.
+    `out`: the nodes that a previous hook removed from the load balancer and did not add back.
+    `tried`: whether the load balancer was queried and recognized every node.
     """
 
     cluster: Cluster
@@ -40,7 +41,7 @@ class HookSet:
 
 
 class Hooks:
-    """Sets hooks of clusters."""
+    """The service that configures the traffic hooks of clusters."""
 
     def __init__(self, hooks: HookStore, store: Store, backend: Backend, settings: Settings) -> None:
         self._hooks = hooks
@@ -49,7 +50,7 @@ class Hooks:
         self._settings = settings
 
     async def set(self, cluster: Cluster, hook: TrafficHook | None) -> HookSet:
-        """Set the hook. Raises UsageError if it cannot work, and HookError if HAProxy does not know a node."""
+        """Validate and store the hook. Raises UsageError if it is invalid, and HookError if HAProxy lacks a node."""
         tried = False
         if hook is not None:
             hook = validated(hook)
@@ -58,7 +59,7 @@ class Hooks:
         return HookSet(await self._store.cluster(cluster.id), out, tried)
 
     async def _try(self, cluster: Cluster, hook: TrafficHook) -> bool:
-        """Ask the load balancer about every node. Return False if this kind of hook cannot answer."""
+        """Query the load balancer for every node. Return False if this type of hook does not support queries."""
         nodes = [node for node in cluster.nodes if hook.leads_to(node)]
         if not nodes:
             raise UsageError(
@@ -72,7 +73,7 @@ class Hooks:
 
 
 def validated(hook: TrafficHook) -> TrafficHook:
-    """Return the hook, with the absolute path of its program. Raises UsageError that names the wrong field."""
+    """Validate a hook and return it with an absolute program path. Raises UsageError for an invalid field."""
     _within("timeout", hook.timeout_s, _TIMEOUT_MAX_S)
     _within("in-flight-timeout", hook.in_flight_timeout_s, _IN_FLIGHT_MAX_S)
     if hook.kind is HookKind.COMMAND:
@@ -105,7 +106,7 @@ def _command(hook: TrafficHook) -> TrafficHook:
             value=line,
             remedy="specify its absolute path, and make it executable",
         )
-    return replace(hook, argv=(os.path.abspath(program), *hook.argv[1:]))  # noqa: PTH100  (keeps links as they are)
+    return replace(hook, argv=(os.path.abspath(program), *hook.argv[1:]))  # noqa: PTH100  (preserves symlinks)
 
 
 def _http(hook: TrafficHook) -> TrafficHook:
@@ -182,7 +183,7 @@ def _placeholders(text: str, field: str, shown: str) -> set[str]:
 
 
 def _within(field: str, value_s: float, most_s: float) -> None:
-    if not 0 < value_s <= most_s:  # also true for NaN
+    if not 0 < value_s <= most_s:  # Also rejects NaN.
         raise UsageError(
             f"this must be greater than 0 and at most {most_s:.0f} seconds",
             field=field,

@@ -1,4 +1,4 @@
-"""Small repairs that a person asks for on the page, while no task runs."""
+"""Simple repairs that an operator can request in the web UI while no task is running."""
 
 from __future__ import annotations
 
@@ -17,13 +17,16 @@ from shardlift.text.readable import some
 
 
 def left_half_done(task: Task | None) -> tuple[str, ...]:
-    """Return the nodes at which the task has ended. They may have half of a release, so nobody just starts them."""
+    """Return the nodes that a task was working on when it failed.
+
+    Their installation may be incomplete, so they must not simply be started.
+    """
     return task.current if task is not None and task.status not in {TaskStatus.RUNNING, TaskStatus.SUCCESS} else ()
 
 
 @guarded
 class Repairs:
-    """`held` takes a cluster's lease: nobody else acts on the cluster meanwhile."""
+    """The service that repairs idle clusters. `held` acquires the cluster lease to exclude concurrent changes."""
 
     def __init__(self, store: Store, backend: Backend, held: Held) -> None:
         self._store = store
@@ -32,7 +35,7 @@ class Repairs:
 
     @needs(Right.REPAIR)
     async def start_nodes(self, cluster: Cluster, names: Sequence[str]) -> None:
-        """Start the engines of these nodes, unless they run. Does not wait until they have joined."""
+        """Start the given nodes if they are not running. Does not wait for them to join the cluster."""
         note("node.start", project_id=cluster.project_id, cluster_id=cluster.id, subject=some(names)[:128])
         if unknown := sorted({*names} - {node.name for node in cluster.nodes}):
             raise NotFoundError(f"cluster {cluster.name} has no node {unknown[0]!r}", remedy="choose one of its nodes")
@@ -53,7 +56,7 @@ class Repairs:
 
     @needs(Right.REPAIR)
     async def allow_allocation(self, cluster: Cluster) -> None:
-        """Switch on the allocation of shards, as the remedy of the rule `allocation_enabled` does."""
+        """Enable shard allocation, as the `allocation_enabled` rule recommends."""
         note("cluster.allocation", project_id=cluster.project_id, cluster_id=cluster.id)
         require_free(cluster)
         await despite_late_renewals(lambda: self._allow_allocation(cluster))

@@ -1,4 +1,4 @@
-"""Spare hosts: machines to which nodes of an adopted cluster may move, each with its zone."""
+"""Spare hosts: registered machines, each in a zone, that the nodes of an adopted cluster can move to."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from shardlift.text.readable import some
 @guarded
 @dataclass(frozen=True)
 class SpareHosts:
-    """Registers spare hosts. `held`: returns the cluster lease, because moves of nodes change the same data."""
+    """The registry of spare hosts. `_held` acquires the cluster lease, because node moves modify the same data."""
 
     _store: Store
     _backend: Backend
@@ -37,7 +37,7 @@ class SpareHosts:
 
     @needs(Right.NAME_PROGRAMS)
     async def add(self, cluster: Cluster, host: str, zone: str) -> Mapping[str, str]:
-        """Register a host, or change its zone. Raises DriverError if no node could move there."""
+        """Register a spare host or change its zone. Raises DriverError if the host cannot run a node."""
         note("host.add", project_id=cluster.project_id, cluster_id=cluster.id, subject=host)
         hosts = self._backend.hosts(cluster)
         if isinstance(hosts, Provisioner):
@@ -64,7 +64,7 @@ class SpareHosts:
 
     @needs(Right.NAME_PROGRAMS)
     async def remove(self, cluster: Cluster, host: str) -> Mapping[str, str]:
-        """Forget a spare host. Changes nothing there."""
+        """Unregister a spare host without modifying the host itself."""
         note("host.remove", project_id=cluster.project_id, cluster_id=cluster.id, subject=host)
 
         def others(known: Mapping[str, str]) -> Mapping[str, str]:

@@ -1,1 +1,1 @@
-"""Requests about the home itself: its backups, images and profile."""
+"""Services for the state directory: backups, images and the CLI profile."""

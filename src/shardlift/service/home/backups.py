@@ -1,6 +1,7 @@
-"""Backups of a home, and its move between SQLite and PostgreSQL.
+"""Backup and restore of a state directory, and migration between SQLite and PostgreSQL.
 
-A backup is a tar archive with the database as a SQLite file, the master key, the id of the home and the profile.
+A backup is a tar archive that contains the database as a SQLite file, the master key, the state directory ID and the
+CLI profile.
 """
 
 from __future__ import annotations
@@ -32,14 +33,18 @@ _TEXT_MAX = 65536
 
 @dataclass(frozen=True, slots=True)
 class Restored:
-    """`rows`: their number. `paused`: the ids of the tasks that were running at the time of the backup."""
+    """The result of restoring a backup.
+
+    `rows`: the number of restored rows.
+    `paused`: the IDs of the tasks that were running when the backup was taken.
+    """
 
     rows: int
     paused: tuple[str, ...]
 
 
 def copy_to_postgresql(settings: Settings) -> int:
-    """Copy the SQLite database of the home to PostgreSQL, and rename the old one. Returns the number of rows."""
+    """Copy the SQLite database to PostgreSQL, rename the SQLite file, and return the number of rows."""
     _require_url(settings)
     prepare_home(settings.home)
     _require_database(settings.database_path)
@@ -50,7 +55,10 @@ def copy_to_postgresql(settings: Settings) -> int:
 
 
 def copy_to_sqlite(settings: Settings) -> int:
-    """Copy the database in PostgreSQL into the home. Shardlift then refuses the old one. Returns the number of rows."""
+    """Copy the PostgreSQL database to SQLite and return the number of rows.
+
+    Afterwards, Shardlift refuses to use the PostgreSQL database.
+    """
     _require_url(settings)
     prepare_home(settings.home)
     with (
@@ -64,11 +72,10 @@ def copy_to_sqlite(settings: Settings) -> int:
 
 
 def back_up(settings: Settings) -> tuple[IO[bytes], int]:
-    """Return a backup as an open file without a name, and its number of rows. A server may run meanwhile.
+    """Create a backup and return it as an open temporary file, with its row count. A server can be running.
 
-    A database of an older version keeps its schema, also in the backup. So both versions can use the backup.
-
-    Raises EncryptionError if the master key does not belong to the database.
+    A database from an older version keeps its schema, in the backup too, so that both versions can restore it. Raises
+    EncryptionError if the master key does not match the database.
     """
     if not settings.database_url:
         _require_database(settings.database_path)
@@ -91,9 +98,9 @@ def back_up(settings: Settings) -> tuple[IO[bytes], int]:
 
 
 def _copy_older(settings: Settings, copy: Path) -> int | None:
-    """Copy a SQLite file with an older schema, and return its number of rows. Return None for other databases.
+    """Copy a SQLite database that has an older schema and return its row count. Return None for other databases.
 
-    A second copy gets today's schema. This proves that `restore` can use the first one.
+    A second copy is migrated to the current schema, to verify that the backup can be restored.
     """
     if settings.database_url or not sqlite.copy_older(settings.database_path, copy):
         return None
@@ -105,7 +112,7 @@ def _copy_older(settings: Settings, copy: Path) -> int | None:
 
 
 def restore(settings: Settings, file: IO[bytes]) -> Restored:
-    """Restore a backup into a home, or a PostgreSQL database, that is empty. Files that the home has stay as they are.
+    """Restore a backup into an empty SQLite or PostgreSQL database. Existing files are not overwritten.
 
     All running tasks are paused, because the clusters may have changed since the backup.
     """
@@ -115,7 +122,7 @@ def restore(settings: Settings, file: IO[bytes]) -> Restored:
         texts = _unpack(file, copy)
         with sqlite.transaction(copy, alone=True) as source, _new(settings) as target:
             rows = copy_rows(source, target)
-            # The database comes last. So after a crash, this command can run again.
+            # The database is committed last, so that the restore can be repeated after a crash.
             _write_missing(settings.master_key_path, texts[_KEY])
             Encryption(settings.master_key_path).prepare(key_ids(target))
             _write_missing(settings.home / _ID, texts[_ID])
@@ -132,12 +139,13 @@ def _write_missing(path: Path, text: str) -> None:
 
 
 def _unpack(file: IO[bytes], database: Path) -> dict[str, str]:
-    """Write the database of the backup to `database`, and return its other files. Raises UsageError for other archives.
+    """Extract the backup's database to `database`, and return the contents of its other files.
 
-    It reads only ordinary files with the names that a backup has, so no archive can write anywhere else.
+    Only regular files with the expected names are read, so an archive cannot write anywhere else. Raises UsageError if
+    the file is not a backup.
     """
     texts: dict[str, str] = {}
-    if not any(file.read(tarfile.BLOCKSIZE)):  # tarfile would take zeros for LZMA, and read all of them
+    if not any(file.read(tarfile.BLOCKSIZE)):  # tarfile would mistake zeros for LZMA data and read them all.
         raise _no_backup("it is empty, or starts with zeros")
     file.seek(0)
     try:

@@ -1,4 +1,4 @@
-"""The archives of images in this home: fetched with progress, and added by the owner of the home."""
+"""Image archives in the state directory: downloads with progress reporting, and files added by the owner."""
 
 from __future__ import annotations
 
@@ -21,13 +21,13 @@ from shardlift.service.operations import Progress
 if TYPE_CHECKING:
     from shardlift.images.store import ImageStore
 
-# Each pull occupies a thread. The same few threads stop and start the nodes of an upgrade, which must not wait.
+# Limit concurrent pulls: each occupies a thread of the small pool that also stops and starts nodes during upgrades.
 _PULLS_MAX = 2
 
 
 @guarded
 class ImageFiles:
-    """Archives and unpacked engines of this home."""
+    """The image archives and unpacked engines in the state directory."""
 
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
@@ -35,7 +35,7 @@ class ImageFiles:
 
     @needs(Right.READ)
     async def pulled(self, images: Iterable[Image]) -> frozenset[str]:
-        """Return the ids of those images whose verified archive or engine is here."""
+        """Return the IDs of the images that are available locally, as a verified archive or an unpacked engine."""
 
         def read() -> frozenset[str]:
             store = self._store()
@@ -45,7 +45,7 @@ class ImageFiles:
 
     @needs(Right.PULL_IMAGES)
     async def pull(self, image: Image, report: Progress) -> None:
-        """Fetch, verify and unpack the image, unless it is here. Raises DriverError."""
+        """Download, verify and unpack the image if it is not available locally. Raises DriverError."""
         report.stage("waiting for other downloads")
         async with self._pulls:
             report.stage(f"pulling {image.reference}")
@@ -56,10 +56,10 @@ class ImageFiles:
 
     @needs(Right.PULL_IMAGES)
     async def newer(self, images: Iterable[Image]) -> tuple[str, ...]:
-        """Return the releases that the repository lists and these images lack, such as `opensearch:3.8.0`."""
+        """Return the newer releases in the repository that are not among `images`, such as `opensearch:3.8.0`."""
 
         def read() -> tuple[str, ...]:
-            from shardlift.images.releases import listed_releases, newer_releases  # noqa: PLC0415  (as in `_store`)
+            from shardlift.images.releases import listed_releases, newer_releases  # noqa: PLC0415  (slow import)
 
             found = []
             for engine in EngineKind:
@@ -71,12 +71,12 @@ class ImageFiles:
 
     @needs(Right.ADD_IMAGES)
     async def add(self, file: str, description: str | None) -> Image:
-        """Add the archive, or the image that a TOML file describes, to the catalogue. Raises UsageError.
+        """Add an archive, or an image described by a TOML file, to the catalog. Raises UsageError.
 
-        A package or a plugin joins the image that it belongs to.
+        A package or plugin is attached to the image that it belongs to.
 
-        Engines will run what the file holds, and Shardlift reads it with its own rights. So only the owner of the home
-        may name it.
+        Only the owner of the state directory may do this, because Shardlift reads the file with its own permissions and
+        engines will execute its contents.
         """
         note("image.add", subject=file[-128:])
         if not Path(file).is_absolute():
@@ -108,7 +108,7 @@ class ImageFiles:
 
     @needs(Right.READ)
     async def extras(self, images: Iterable[Image]) -> Mapping[str, tuple[str, ...]]:
-        """Return the packages and plugins that Shardlift can send to hosts, by the id of their image."""
+        """Return the packages and plugins that Shardlift can send to hosts, by image ID."""
 
         def read() -> Mapping[str, tuple[str, ...]]:
             there = {str(engine): Extras(self._settings.images_path).all(str(engine)) for engine in EngineKind}

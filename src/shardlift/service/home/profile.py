@@ -1,4 +1,4 @@
-"""The profile of the command line: `credentials.toml` in the home, with the key of the first project."""
+"""The CLI profile: `credentials.toml` in the state directory, which holds the first project's access key."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from shardlift.errors import UsageError
 from shardlift.model.requests import Credentials
 from shardlift.model.values.addresses import build_url
 
-if TYPE_CHECKING:  # the command line reads the profile without the service, which is slow to import
+if TYPE_CHECKING:  # The CLI reads the profile without the service, which is slow to import.
     from shardlift.service.service import Service
 
 _FIRST_PROJECT = "default"
@@ -26,12 +26,12 @@ _log = structlog.get_logger(__name__)
 
 
 def read_credentials(path: Path) -> Credentials:
-    """Read a profile. Raises OSError without a file, and ValueError, KeyError or TypeError for a damaged one."""
+    """Read a profile. Raises OSError if it is missing, and ValueError, KeyError or TypeError if it is corrupt."""
     return Credentials(**toml_of(path.read_bytes())["default"])
 
 
 def profile_of(path: Path) -> Credentials | None:
-    """Return the profile, None if there is none yet. Raises UsageError if its file cannot be used."""
+    """Return the profile, or None if it does not exist. Raises UsageError if the file is unreadable or invalid."""
     try:
         return read_credentials(path)
     except FileNotFoundError:
@@ -49,16 +49,16 @@ def profile_of(path: Path) -> Credentials | None:
 
 
 def write_credentials(path: Path, credentials: Credentials) -> None:
-    """Write the file whole or not at all, readable by its owner alone."""
+    """Write the profile atomically, readable only by its owner."""
     lines = [f"{key} = {json.dumps(value, ensure_ascii=False)}" for key, value in asdict(credentials).items()]
     write_file(path, "\n".join(["[default]", *lines, ""]))
 
 
 async def first_project(service: Service, url: str) -> None:
-    """Make the first project and the profile with its keys, unless there is a project.
+    """Create the default project and a profile with its keys, unless a project already exists.
 
-    Any number of processes can call it at once on a new home, and be killed at any point. The keys are in a file before
-    the database has them. Then that file becomes the profile, by the process that wrote it or by the next one.
+    Several processes can call this concurrently, and can be killed at any point. The keys are written to a staging file
+    before they are committed to the database. This process or the next one then renames that file to the profile.
     """
     path = service.settings.credentials_path
     staged = path.with_name(f"{path.name}.first")
@@ -71,8 +71,8 @@ async def first_project(service: Service, url: str) -> None:
 
 
 def _adopt(staged: Path, path: Path, projects: set[str]) -> None:
-    with suppress(FileNotFoundError):  # another process was faster
-        # Without its project, it is of a process that was killed before the database had the keys.
+    with suppress(FileNotFoundError):  # Another process got there first.
+        # If its project does not exist, the file was left by a process that was killed before it stored the keys.
         if path.exists() or read_credentials(staged).project_id not in projects:
             staged.unlink()
         else:
@@ -80,20 +80,20 @@ def _adopt(staged: Path, path: Path, projects: set[str]) -> None:
 
 
 async def keep_profile(service: Service, made: Credentials, *, first: bool) -> None:
-    """Write new secrets of the profile's own key into the profile; with `first`, also the first ones of a home."""
+    """Update the profile if the new secrets belong to its access key. With `first`, create a missing profile."""
     path = service.settings.credentials_path
     known = _usable(path)
     if first and not path.exists():
-        with suppress(FileExistsError):  # another process writes the first ones at this moment
+        with suppress(FileExistsError):  # Another process is creating the profile right now.
             await asyncio.to_thread(write_credentials, path, made)
     elif known is not None and known.ak == made.ak:
         await asyncio.to_thread(write_credentials, path, replace(made, url=known.url))
 
 
 async def default_project(service: Service) -> str:
-    """Return the id of the profile's project, else that of the only one. A new home gets its first project.
+    """Return the ID of the profile's project, or of the only project. Create a project if there is none.
 
-    Raises UsageError when there are several to choose from.
+    Raises UsageError if there are several projects and no profile.
     """
     settings = service.settings
     profile = profile_of(settings.credentials_path)
@@ -119,7 +119,10 @@ async def follow_server(service: Service, url: str) -> None:
 
 
 def _usable(path: Path) -> Credentials | None:
-    """Return the profile, if there is one. A damaged one stays as it is: the server works without it."""
+    """Return the profile, or None if it is missing or corrupt.
+
+    The server works without it, so errors are only logged.
+    """
     try:
         return profile_of(path)
     except UsageError as error:

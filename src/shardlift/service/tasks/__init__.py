@@ -1,1 +1,1 @@
-"""Requests that start or control tasks and jobs."""
+"""Services that start and control tasks and jobs."""

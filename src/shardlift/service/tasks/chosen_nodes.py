@@ -1,4 +1,4 @@
-"""The nodes that a person names: by name, id, number or pattern, or by their zones."""
+"""Node selection by name, ID, position, wildcard pattern or zone."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ from shardlift.model.values import spelled, tidy
 from shardlift.model.values.names import did_you_mean, fits
 from shardlift.text.readable import some
 
-_SEARCHES_MAX, _MISTAKES_MAX = 50, 10  # each looks at all nodes
+_SEARCHES_MAX, _MISTAKES_MAX = 50, 10  # Limited because each one scans all nodes.
 
 
 def one_node(cluster: Cluster, ref: str, field: str, error: type[ShardliftError] = NotFoundError) -> Node:
-    """Return the node with this name, id or position. Raises `error` that names real nodes.
+    """Return the node with the given name, ID or position. Raises `error` with suggestions if there is none.
 
-    Raises UsageError for a position if the name of another node has that number.
+    Raises UsageError if a position is ambiguous because another node's name contains that number.
     """
     word = tidy(ref)
     if node := cluster.find(ref) or cluster.find(word):
@@ -52,9 +52,10 @@ def one_node(cluster: Cluster, ref: str, field: str, error: type[ShardliftError]
 
 
 def named_nodes(cluster: Cluster, refs: Sequence[str], field: str) -> tuple[list[Node], list[UsageError]]:
-    """Return the nodes of names as `one_node` takes them, and of patterns such as `data-*`; and the first mistakes.
+    """Return the nodes that match references or patterns such as `data-*`, and the first few errors.
 
-    Raises the first mistake unless the list has the exact name or id of a node. Earlier releases took such a list.
+    References are resolved by `one_node`. The first error is raised unless the list contains an exact node name or ID;
+    such lists are accepted for backward compatibility.
     """
     exact = {key: node for node in cluster.nodes for key in (node.id, node.name)}
     searched = {ref for ref in refs if ref not in exact and ("*" in ref or ref.isdecimal())}
@@ -77,7 +78,10 @@ def named_nodes(cluster: Cluster, refs: Sequence[str], field: str) -> tuple[list
 
 
 def nodes_in(cluster: Cluster, zones: Sequence[str], field: str) -> tuple[list[Node], list[UsageError]]:
-    """Return the nodes of these zones, and the first zones without one as mistakes. Raises one if no node is left."""
+    """Return the nodes in the given zones, and errors for the first few empty zones.
+
+    Raises the first error if no node matches.
+    """
     known = sorted({node.zone for node in cluster.nodes} - {""})
     found = [node for node in cluster.nodes if node.zone and node.zone in zones]
     mistakes = [
@@ -95,7 +99,10 @@ def nodes_in(cluster: Cluster, zones: Sequence[str], field: str) -> tuple[list[N
 
 
 def _numbered(names: Sequence[str], number: int) -> list[str]:
-    """Return the names that have this number. One that all have does not count, as the last of `books-ess-esn-2-1`."""
+    """Return the names that contain the number.
+
+    Numbers that all names share are ignored, such as the final 1 in `books-ess-esn-2-1`.
+    """
     numbers = {name: Counter(map(int, re.findall(r"[0-9]{1,9}", name))) for name in names}
     shared = reduce(and_, numbers.values()) if numbers else Counter()
     return [name for name in names if numbers[name][number] > shared[number]]

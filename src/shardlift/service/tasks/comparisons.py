@@ -1,4 +1,4 @@
-"""Requests to compare the answers of two versions. Each becomes a COMPARE job."""
+"""Requests to compare the query results of two versions. Each request becomes a COMPARE job."""
 
 from __future__ import annotations
 
@@ -37,16 +37,19 @@ from shardlift.text.remedy import advise
 from shardlift.work.comparison.private import Private, Values
 
 LISTEN_MAX_S = 4 * 3600
-_OURS_S = 30.0  # so long, no other process begins the job: only this one has its queries, and may keep its values
+_OURS_S = 30.0  # Reserves a new job for this process, which alone has its queries and may keep its values.
 _HOSTS_ASKED = 5
 _FIRST_WITHOUT_TYPES = 7
 
 
 @dataclass(frozen=True, slots=True)
 class CompareRequest:
-    """`on`: a node or its address. `queries`: the text of the operator's file. `values`: keep examples with values.
+    """The options of a comparison request.
 
-    `gaps`, `skipped`: about the log lines that the client has removed from the text, as `LogSampler` has them.
+    `on`: the name or address of the node whose host runs the sandbox.
+    `queries`: the contents of the operator's query file.
+    `values`: whether to keep examples that contain values.
+    `gaps`, `skipped`: the log lines that the client removed from the file, as reported by `LogSampler`.
     """
 
     image: str
@@ -63,7 +66,10 @@ class CompareRequest:
 @guarded
 @dataclass(frozen=True)
 class Comparisons:
-    """Stores comparisons, and shows them. Clients follow them as operations. `_worker`: this process."""
+    """The service that starts and lists comparisons, which clients track as operations.
+
+    `_worker` identifies this process.
+    """
 
     _store: Store
     _backend: Backend
@@ -72,9 +78,9 @@ class Comparisons:
     _worker: str
     private: Private = field(default_factory=Private)
 
-    @needs(Right.COMPARE)  # the sandbox has no login
+    @needs(Right.COMPARE)  # The sandbox has no authentication.
     async def begin(self, cluster: Cluster, request: CompareRequest) -> Job:
-        """Choose a host with room, and store the job. If the same comparison runs already, return that one."""
+        """Choose a host with enough resources and store the job. Return the existing job if it is already running."""
         note("cluster.compare", project_id=cluster.project_id, cluster_id=cluster.id, subject=request.image[:64])
         fail_on = parse_selectors(request.fail_on)
         if not self._backend.hosts(cluster).inspects:
@@ -99,14 +105,17 @@ class Comparisons:
         if job is None:
             cluster = await self._adoption.refreshed(cluster)
             job = self._job(cluster, image, await self._placed(cluster, image, order, request))
-            self.private.begun(job.id, file.queries, wanted=request.values)  # before a runner can see the job
+            self.private.begun(job.id, file.queries, wanted=request.values)  # Before a runner sees the job.
             await JobStore(self._store.database).add(job)
         else:
             self.private.begun(job.id, file.queries, wanted=request.values)
         return job
 
     async def _same(self, cluster: Cluster, order: Comparison, on: str) -> Job | None:
-        """Return the running comparison if it is this one. Raises BusyError for another, unless nobody works on it."""
+        """Return the running comparison job if it matches the request.
+
+        A different comparison is aborted if no process is working on it. Any other active job raises BusyError.
+        """
         jobs, now = JobStore(self._store.database), self._clock.now()
         for job in await jobs.active_on(cluster.id):
             running = job.comparison
@@ -121,7 +130,7 @@ class Comparisons:
         return None
 
     async def _placed(self, cluster: Cluster, image: Image, order: Comparison, request: CompareRequest) -> Comparison:
-        """Return the order with its host. Raises an error for all that would end it later."""
+        """Return the comparison with a host assigned. Fail early on any problem that would stop the job later."""
         nodes = [_node(cluster, request.on)] if request.on else list(cluster.nodes)
         async with self._backend.engine(cluster) as engine:
             seen = await engine.observe(backups=True, abandoned=cluster.abandoned)
@@ -139,7 +148,7 @@ class Comparisons:
         return replace(order, source=source, node=await self._with_room(cluster, fitting[:_HOSTS_ASKED], seen, source))
 
     async def _with_room(self, cluster: Cluster, nodes: Sequence[Node], seen: Observation, source: str) -> str:
-        """Return the first node whose host has room, if possible one that has the repositories."""
+        """Return the first node whose host has enough resources, preferring hosts with the snapshot repositories."""
         hosts = self._backend.hosts(cluster)
 
         async def room_of(node: Node) -> Room:
@@ -166,14 +175,14 @@ class Comparisons:
         waits = Wait(WaitKind.OTHER, str(job.progress["stage"]), until=job.created_at + timedelta(seconds=_OURS_S))
         return replace(job, waits=waits, comparison=order, worker=self._worker)
 
-    @needs(Right.SEE)  # a check says how the last one has ended
+    @needs(Right.SEE)  # A check reports the result of the latest comparison.
     async def latest(self, cluster: Cluster, limit: int = 20) -> tuple[Job, ...]:
-        """Return the last comparisons, the newest first."""
+        """Return the cluster's most recent comparisons, newest first."""
         return await JobStore(self._store.database).of_cluster(cluster.id, JobKind.COMPARE, limit)
 
     @needs(Right.READ)
     async def find(self, cluster: Cluster, ref: str) -> Job:
-        """Return a comparison of the cluster by its id, or the newest for `last`. Raises NotFoundError."""
+        """Return a comparison by ID, or the cluster's latest one if `ref` is `last`. Raises NotFoundError."""
         newest = await self.latest(cluster, 1) if ref == "last" else ()
         job = newest[0] if newest else await JobStore(self._store.database).get(spelled(ref))
         if job is None or job.cluster_id != cluster.id or job.comparison is None:
@@ -185,7 +194,10 @@ class Comparisons:
 
     @needs(Right.COMPARE)
     def examples(self, job: Job) -> tuple[Example, ...] | None:
-        """Return an example with values for each difference. None unless this process has just kept them on request."""
+        """Return an example with values for each difference, or None if this process does not hold any.
+
+        Examples are kept only on request, and only briefly.
+        """
         return self.private.of_job.get(job.id, Values()).examples
 
 
@@ -237,7 +249,10 @@ def _require_comparable(cluster: Cluster, node: NodeSeen, image: Image) -> None:
 
 
 async def _require_data(cluster: Cluster, seen: Observation, samples: Samples, patterns: Sequence[str]) -> None:
-    """Raise an error if a pattern means no index, or if the first index can come neither way."""
+    """Raise an error if a pattern matches no index, or if the data can be neither restored nor sampled.
+
+    Only the first index is tested for read access.
+    """
     catalogue, usable = choice.Catalogue(), [one.name for one in seen.indices if not choice.unusable(one, patterns)]
     async for index in samples.described(usable if patterns else ()):
         catalogue.add(index)

@@ -1,6 +1,6 @@
-"""Requests about an existing task: pause, resume, approve, retry, abort, and a change of its policy.
+"""Control of existing tasks: pause, resume, approve, retry, abort and policy changes.
 
-Each request may be repeated.
+Every request is safe to repeat.
 """
 
 from __future__ import annotations
@@ -25,9 +25,9 @@ _NO_RETRY = {TaskStatus.RUNNING: "wait for it to finish", TaskStatus.SUCCESS: "n
 
 
 class TaskControl:
-    """Writes requests into the task's row. The process that drives the task follows them.
+    """A controller that writes requests to a task's row, where the process running the task picks them up.
 
-    `image` returns an image by its id.
+    `image` looks up an image by ID.
     """
 
     def __init__(self, store: Store, clock: Clock, project_max: int, image: Callable[[str], Image]) -> None:
@@ -37,20 +37,23 @@ class TaskControl:
         self._image = image
 
     async def pause(self, task: Task) -> None:
-        """Pause a RUNNING task before its next node. If its canary waits for approval, it pauses at once."""
+        """Pause a RUNNING task before its next node, or immediately if its canary is waiting for approval."""
         in_progress(task, "paused")
         if not task.paused:
             await self._store.request(task.id, paused=True)
 
     async def resume(self, task: Task) -> None:
-        """Let a paused task continue as soon as it is its turn."""
-        if not task.rejected or task.aborting:  # a restored backup pauses a task whose rejection is yet to begin, too
+        """Resume a paused task. It continues when it reaches the front of the queue."""
+        if not task.rejected or task.aborting:  # Restoring a backup also pauses tasks with a pending rejection.
             in_progress(task, "resumed")
         if task.paused:
             await self._store.request(task.id, paused=False)
 
     async def approve(self, task: Task) -> None:
-        """Let the canary take shards, and the other nodes follow. The canary need not be back yet."""
+        """Approve the canary, so that it receives shards and the task continues.
+
+        The canary need not have rejoined yet.
+        """
         in_progress(task, "approved")
         if not any(node.canary for node in task.plan.nodes):
             raise RefusedError(
@@ -59,10 +62,10 @@ class TaskControl:
             )
         if not task.approved:
             await self._store.request(task.id, approved=True)
-            _require_not_rejected(await self._store.task(task.id), "approved")  # of two answers, the first one counts
+            _require_not_rejected(await self._store.task(task.id), "approved")  # The first decision wins.
 
     async def set_policy(self, task: Task, change: PolicyChange) -> None:
-        """Change the policy. A RUNNING task follows it from the next node on, a FAILED task after its retry.
+        """Change a task's policy, effective from the next node or, for a FAILED task, from its retry.
 
         A paused task stays paused.
         """
@@ -86,8 +89,8 @@ class TaskControl:
             )
 
     async def retry(self, task: Task) -> None:
-        """Let a FAILED task continue from its failed sub-step, even if someone had paused it."""
-        if task.kind is TaskKind.ROLLING_BACK and not task.plan.automatic:  # it loses the writes since its failure, too
+        """Continue a FAILED task from its failed sub-step, even if it was paused."""
+        if task.kind is TaskKind.ROLLING_BACK and not task.plan.automatic:  # Also discards writes since the failure.
             require(Right.ROLL_BACK)
         if task.status is TaskStatus.FAILED and not task.aborting:
             await self._store.request_retry(task.id)
@@ -101,7 +104,10 @@ class TaskControl:
             )
 
     async def abort(self, task: Task) -> None:
-        """End a RUNNING task at the next safe point, or a FAILED task at once. The runner restores all settings."""
+        """Abort a RUNNING task at the next safe point, or a FAILED task immediately.
+
+        The runner restores all settings.
+        """
         if task.kind is TaskKind.ROLLING_BACK and not task.plan.automatic:
             require(Right.ROLL_BACK, "abort a rollback that an administrator started")
         if task.aborting:
@@ -116,7 +122,7 @@ class TaskControl:
         await self._store.request_abort(task.id, status, f"aborted on request: {account} or as the failure left them")
 
     async def with_turns(self, tasks: tuple[Task, ...]) -> tuple[Task, ...]:
-        """Return the tasks. Those that wait for their turn get their place in the queue."""
+        """Return the tasks with the queue position set on those that are queued."""
         projects = {task.project_id for task in tasks if task.status is TaskStatus.RUNNING and task.at_rest}
         places = await self._store.places(projects, self._clock.now()) if projects else {}
         return tuple(self._queued(task, places.get(task.id, 0) - self._project_max) for task in tasks)
@@ -141,7 +147,7 @@ def _require_not_rejected(task: Task, what: str) -> None:
 
 
 def in_progress(task: Task, what: str) -> None:
-    """Raises RefusedError for a task that has ended or is about to end."""
+    """Raise RefusedError if the task has ended or is about to end."""
     _require_not_rejected(task, what)
     if task.status is TaskStatus.RUNNING and not task.aborting:
         return

@@ -1,6 +1,6 @@
-"""Groups: clusters that upgrade one after the other, each perhaps after a snapshot.
+"""Upgrade groups: clusters that are upgraded in sequence, each with an optional snapshot first.
 
-A group is one upgrade path for each cluster. A single upgrade with a snapshot first is a group of one.
+A group consists of one upgrade path per cluster. A single upgrade that starts with a snapshot is a group of one.
 """
 
 from __future__ import annotations
@@ -19,7 +19,10 @@ from shardlift.work.checking.reports import HopReport
 
 @dataclass(frozen=True, slots=True)
 class Checked:
-    """One cluster of a group that has not begun. `error`: why Shardlift could not check it; then it has no `hops`."""
+    """The check result for one cluster of a planned group.
+
+    If the check could not run, `error` is set instead of `hops`.
+    """
 
     cluster: Cluster
     hops: tuple[HopReport, ...] = ()
@@ -27,7 +30,7 @@ class Checked:
 
     @property
     def blocking(self) -> tuple[Finding, ...]:
-        """Return what blocks, also if the cluster was not checked because it does not answer."""
+        """The findings that block the upgrade, including those for a cluster that was unreachable."""
         found = self.error.findings if isinstance(self.error, RefusedError) else ()
         return found or tuple(one for hop in self.hops for one in hop.blocking)
 
@@ -38,7 +41,7 @@ class Checked:
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """One cluster of a group that has begun."""
+    """A cluster in a started upgrade group, with its upgrade path."""
 
     cluster: Cluster
     path: UpgradePath
@@ -47,14 +50,14 @@ class Member:
 @guarded
 @dataclass(frozen=True)
 class Groups:
-    """The groups that have started."""
+    """Read access to the upgrade groups that have started."""
 
     _store: Store
     _jobs: JobStore
 
     @needs(Right.SEE)
     async def members(self, group_id: str, project_id: str | None = None) -> tuple[Member, ...]:
-        """Return the clusters in their order. Raises the same NotFoundError for a group of another project."""
+        """Return the group's clusters in upgrade order. Raises NotFoundError if it is unknown or in another project."""
         jobs = [one for one in await self._jobs.of_group(group_id) if project_id in {None, one.project_id}]
         if not jobs:
             raise NotFoundError("group not found", remedy=advise("`shardlift route show CLUSTER --json` shows its ID"))
@@ -63,7 +66,7 @@ class Groups:
 
 
 def list_warnings(found: Sequence[Checked]) -> tuple[Finding, ...]:
-    """Return the warnings of all hops. Among several clusters, each names its own."""
+    """Return the warnings of all hops. If there are several clusters, each warning includes its cluster name."""
     return tuple(
         finding if len(found) == 1 else _of(one.cluster, finding)
         for one in found
@@ -74,7 +77,7 @@ def list_warnings(found: Sequence[Checked]) -> tuple[Finding, ...]:
 
 
 def make_refusal(stuck: Sequence[Checked], *, alone: bool) -> ShardliftError:
-    """Return why nothing begins. Among several clusters, each message and each finding names its own."""
+    """Build the error that explains why a group cannot start. Unless `alone`, messages include cluster names."""
     for one in stuck:
         if one.error is not None and not one.blocking:
             if not alone:

@@ -1,6 +1,6 @@
-"""Changes of zones, replacements and restarts: from the request to the nodes that it is about.
+"""Translation of zone migration, replacement and restart requests into the nodes that they affect.
 
-This uses only what Shardlift stores about the cluster. The rules look at the cluster itself afterwards.
+Only stored cluster data is used here. The rules examine the live cluster afterwards.
 """
 
 from __future__ import annotations
@@ -35,15 +35,15 @@ from shardlift.text.readable import some
 from shardlift.text.remedy import advise
 
 ALL = "all"
-ACTIONS = {MigrateRequest: "az_migrate", ReplaceRequest: "replace", RestartRequest: "restart"}  # in the audit log
+ACTIONS = {MigrateRequest: "az_migrate", ReplaceRequest: "replace", RestartRequest: "restart"}  # Audit log actions.
 ZONE = re.compile(r"[A-Za-z0-9_.-]{1,64}")
 ZONE_KNOWN = "zone_known"
 
 
 def intent_of(cluster: Cluster, request: Move, spare_hosts: Mapping[str, str] | None) -> Intent:
-    """Return what a request means for which nodes. A change of zones has passed `check_migration`.
+    """Determine which nodes a request affects, and how. A zone migration must have passed `check_migration`.
 
-    `spare_hosts`: the zone of each host to which nodes of this cluster may move, None if they stay where they are.
+    `spare_hosts`: the zone of each host that nodes can move to, or None if nodes stay on their hosts.
     """
     if request.policy.downtime and not isinstance(request, RestartRequest):
         reason = "only upgrades and restarts support --downtime"
@@ -61,10 +61,11 @@ def intent_of(cluster: Cluster, request: Move, spare_hosts: Mapping[str, str] | 
 def check_migration(
     cluster: Cluster, request: MigrateRequest, known_zones: frozenset[str], *, closed: bool
 ) -> tuple[Finding, ...]:
-    """Check all of the request that does not depend on where the nodes are now, even while a task moves them.
+    """Validate the parts of a migration request that do not depend on current node placement.
 
-    Returns a warning for each target that is not among `known_zones`. Raises NotFoundError for it if the zones are
-    `closed`, or if only its case differs. Raises UsageError with the field `inst_type`, `source_az` or `target_az`.
+    This works even while a task is moving nodes. Returns a warning for each target zone that is not in `known_zones`.
+    Such a zone raises NotFoundError instead if `closed` is set, or if it differs from a known zone only in case. Raises
+    UsageError for an invalid `inst_type`, `source_az` or `target_az`.
     """
     of_type(cluster, request.inst_type, "inst_type")
     source, target = _zones(request.source, "source_az"), _zones(request.target, "target_az")
@@ -106,9 +107,9 @@ def check_migration(
 
 
 def _migration(cluster: Cluster, request: MigrateRequest) -> Intent:
-    """Return which nodes go where: from one zone to another, or dealt evenly over several.
+    """Assign nodes to target zones, either from one zone to another or evenly across several.
 
-    The request has passed `check_migration`. Raises UsageError if no node has to move.
+    The request must have passed `check_migration`. Raises UsageError if no node has to move.
     """
     nodes = of_type(cluster, request.inst_type, "inst_type")
     source, target = _zones(request.source, "source_az"), _zones(request.target, "target_az")
@@ -140,7 +141,7 @@ def _migration(cluster: Cluster, request: MigrateRequest) -> Intent:
 
 
 def _dealt(cluster: Cluster, to_zones: Mapping[str, str], spare_hosts: Mapping[str, str]) -> Mapping[str, str]:
-    """Return a spare host for each node, in its new zone. Raises UsageError if there are too few."""
+    """Assign each node a spare host in its new zone. Raises UsageError if there are not enough."""
     free = sorted(spare_hosts)
     hosts: dict[str, str] = {}
     for name, zone in to_zones.items():
@@ -159,10 +160,10 @@ def _dealt(cluster: Cluster, to_zones: Mapping[str, str], spare_hosts: Mapping[s
 
 
 def _replacement(cluster: Cluster, request: ReplaceRequest, spare_hosts: Mapping[str, str]) -> Intent:
-    """Replace one node. It keeps its id, name and zone. Raises NotFoundError for an unknown node."""
+    """Build the intent to replace one node, keeping its ID, name and zone. Raises NotFoundError for an unknown node."""
     node = one_node(cluster, request.node, "node")
     if node.zone and (zone := spare_hosts.get(request.host, node.zone)) != node.zone:
-        reason = f"{request.host} is in zone {zone}, but {node.name} is in {node.zone}"  # the engine would not know
+        reason = f"{request.host} is in zone {zone}, but {node.name} is in {node.zone}"  # The engine cannot tell.
         raise UsageError(reason, field="host", value=request.host, remedy="choose a host in the node's zone")
     return Intent(
         kind=TaskKind.REPLACING,
@@ -176,7 +177,7 @@ def _replacement(cluster: Cluster, request: ReplaceRequest, spare_hosts: Mapping
 
 
 def _restart(cluster: Cluster, request: RestartRequest) -> Intent:
-    """Restart nodes one by one. They keep their data, and only single copies leave them. Raises UsageError."""
+    """Build the intent to restart nodes in place. Only unreplicated shards are moved off them. Raises UsageError."""
     require_fitting(request.policy)
     names, mistakes = _matching(cluster, request.by, request.value)
     if not names:
@@ -205,7 +206,7 @@ def _restart(cluster: Cluster, request: RestartRequest) -> Intent:
 
 
 def one_image(cluster: Cluster, chosen: Iterable[str]) -> str:
-    """Return the image that all of these nodes run. Raises RefusedError if an upgrade has left them with several."""
+    """Return the ID of the image that the nodes run. Raises RefusedError if a partial upgrade left them on several."""
     names = {*chosen}
     images = sorted({node.image_id for node in cluster.nodes if node.name in names})
     if len(images) > 1:
@@ -217,7 +218,7 @@ def one_image(cluster: Cluster, chosen: Iterable[str]) -> str:
 
 
 def of_type(cluster: Cluster, inst_type: str, field: str) -> tuple[Node, ...]:
-    """Return the nodes of this CSS type, or every node for `all`. Raises UsageError that names `field`."""
+    """Return the nodes of a CSS instance type, or all nodes for `all`. Raises UsageError for an unknown type."""
     if inst_type == ALL:
         return cluster.nodes
     if inst_type not in {*InstanceType}:
@@ -243,7 +244,7 @@ def _migrate_type(request: MigrateRequest, target: Sequence[str]) -> str:
 
 
 def _check_single(source: Sequence[str], target: Sequence[str]) -> None:
-    """Raise UsageError unless both are one zone, and not the same one."""
+    """Raise UsageError unless there is exactly one source zone and one different target zone."""
     for field, zones in (("source_az", source), ("target_az", target)):
         if len(zones) != 1:
             raise UsageError(

@@ -1,4 +1,4 @@
-"""Changes of zones, replacements and restarts: what must hold before one of them becomes a task."""
+"""Admission checks for zone migrations, node replacements and restarts."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ _log = structlog.get_logger(__name__)
 
 @dataclass(frozen=True)
 class NodeWork:
-    """Checks such a request, and begins it."""
+    """The service that checks and starts zone migrations, node replacements and restarts."""
 
     _store: Store
     _backend: Backend
@@ -49,11 +49,11 @@ class NodeWork:
         if isinstance(request, MigrateRequest):
             for new in await self._check_zones(cluster, request):
                 _log.warning("new_zone", cluster=cluster.name, zone=new.subject, reason=new.reason, remedy=new.remedy)
-            require_free(cluster)  # before the nodes are chosen: a running task moves them
+            require_free(cluster)  # Check before selecting nodes, because a running task can move them.
         intent = moves.intent_of(cluster, request, self._spare_hosts(cluster))
         for one in intent.skipped:
             _log.warning("unknown_name", cluster=cluster.name, reason=one.reason, remedy=one.remedy)
-        require_free(cluster)  # before the image is chosen: a running task changes it
+        require_free(cluster)  # Check before selecting the image, because a running task can change it.
         await self._require_possible(cluster, intent)
         task = await self._admission.admit(cluster, self._image_of(cluster, intent), intent, patience=patience)
         note(ACTION_OF[intent.kind], task_id=task.id)
@@ -63,7 +63,7 @@ class NodeWork:
         cluster = await self._adoption.refreshed(cluster, keep=False)
         new_zones = await self._check_zones(cluster, request) if isinstance(request, MigrateRequest) else ()
         if not isinstance(self._backend.hosts(cluster), Driver) and not request.policy.operated:
-            # As for an upgrade, only the start must say who works on the hosts.
+            # As with upgrades, only a start request must specify who performs the host steps.
             request = replace(request, policy=replace(request.policy, by_hand=True))
         intent = moves.intent_of(cluster, request, self._spare_hosts(cluster))
         await self._require_possible(cluster, intent)
@@ -72,11 +72,11 @@ class NodeWork:
         return replace(report, findings=(*new_zones, *intent.skipped, *report.findings))
 
     def _spare_hosts(self, cluster: Cluster) -> Mapping[str, str] | None:
-        """Return the spare hosts of the cluster. None if Shardlift gives its nodes another zone where they are."""
+        """Return the cluster's spare hosts, or None if its nodes change zones without changing hosts."""
         return None if isinstance(self._backend.hosts(cluster), Provisioner) else self._spare.of(cluster)
 
     async def _require_possible(self, cluster: Cluster, intent: Intent) -> None:
-        """Raise UsageError unless somebody can do this on the hosts."""
+        """Raise UsageError if the requested host steps cannot be performed on this cluster."""
         policy, hosts = intent.policy, self._backend.hosts(cluster)
         require_hands(cluster, hosts, policy, intent.strategy)
         if policy.script and not policy.operated:
@@ -95,7 +95,10 @@ class NodeWork:
             )
 
     async def _check_zones(self, cluster: Cluster, request: MigrateRequest) -> tuple[Finding, ...]:
-        """Check the request with the zones of the setting and of the project. Without the setting, new ones count."""
+        """Validate a migration against the configured zones and those that the project uses.
+
+        New zones are accepted only if no zones are configured.
+        """
         known = self._settings.zone_names | await self._store.zones(cluster.project_id)
         known |= frozenset(self._spare.of(cluster).values())
         return moves.check_migration(cluster, request, known, closed=bool(self._settings.zone_names))

@@ -1,4 +1,4 @@
-"""Policies from the values of a request, such as the window "mon-fri 01:00-05:00 Europe/Berlin"."""
+"""Parsing of task policies from request values, such as the window "mon-fri 01:00-05:00 Europe/Berlin"."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _WAIT_S = Gates().wait_timeout_s
 
 
 def policy_of(canary: bool, gates: Mapping[str, object], windows: Sequence[str]) -> Policy:
-    """Make a policy from JSON values. Raises UsageError that names the field and its value."""
+    """Build a policy from JSON values. Raises UsageError with the invalid field and its value."""
     read = tuple(window for text in windows[: _WINDOWS_MAX + 1] for window in _windows(text))
     if len(read) > _WINDOWS_MAX:
         count = max(len(read), len(windows))
@@ -27,7 +27,7 @@ def policy_of(canary: bool, gates: Mapping[str, object], windows: Sequence[str])
 
 
 def changed_policy(before: Policy, change: PolicyChange) -> Policy:
-    """Return the policy with this change. Raises UsageError as `policy_of` does."""
+    """Return a copy of the policy with the change applied. Raises UsageError for invalid values."""
     asked = policy_of(before.canary, change.gates or {}, change.windows or ())
     after = before if change.canary is None else replace(before, canary=change.canary)
     after = after if change.gates is None else replace(after, gates=asked.gates)
@@ -73,7 +73,7 @@ def _gates(typed: Mapping[str, object]) -> Gates:
 
 
 def _number(name: str, value: object) -> float:
-    """Read a limit in the unit that its name has."""
+    """Parse a gate limit in the unit that the gate's name specifies."""
     try:
         limit = gate_limit(name, value)
     except WrongValueError as error:

@@ -28,7 +28,7 @@ _log = structlog.get_logger(__name__)
 
 @guarded
 class IndexRebuilder:
-    """Stores jobs that rebuild indices. Clients follow them as operations."""
+    """The service that creates index rebuild jobs, which clients track as operations."""
 
     def __init__(self, store: Store, backend: Backend, clock: Clock) -> None:
         self._store = store
@@ -36,18 +36,21 @@ class IndexRebuilder:
         self._backend = backend
         self._clock = clock
 
-    @needs(Right.SEE)  # the page says which indices hold up a path
+    @needs(Right.SEE)  # The web UI shows which indices block an upgrade path.
     async def plan(self, cluster: Cluster, image: Image) -> ReindexPlan:
-        """Return the indices that the image cannot open. Changes nothing. Raises as `find_old_indices` does."""
+        """Plan the rebuild of the indices that the image cannot open, without changing anything.
+
+        Raises the same errors as `find_old_indices`.
+        """
         plan = await find_old_indices(self._backend, cluster, image)
         copied = [one.index for one in plan.rebuilds if one.new is not None]
         return replace(plan, not_in_snapshot=await find_not_in_snapshot(self._backend, cluster, copied))
 
-    @needs(Right.REBUILD_INDICES)  # it deletes the old ones
+    @needs(Right.REBUILD_INDICES)  # A rebuild deletes the old indices.
     async def begin(self, cluster: Cluster, image: Image) -> Operation:
-        """Rebuild all indices that can be rebuilt, in the background. Raises RefusedError if there are none.
+        """Rebuild all eligible indices in the background. Raises RefusedError if there are none.
 
-        If a job rebuilds them already, the answer is that job.
+        If a job is already rebuilding them, return that job's operation.
         """
         note("cluster.reindex", project_id=cluster.project_id, cluster_id=cluster.id, subject=image.reference)
         require_free(cluster)
@@ -71,9 +74,10 @@ class IndexRebuilder:
 
     @needs(Right.INTERNAL)
     async def scan(self, site: str | None = None) -> None:
-        """Store a job for each half-built index that no job knows: after a restored backup, or an earlier release.
+        """Create jobs for partly rebuilt indices that no job tracks.
 
-        Ends once each cluster has answered. `site`: only clusters of this site.
+        A restored backup or an earlier release can leave such indices. Retries until every cluster has responded. With
+        `site`, only that site's clusters are scanned.
         """
         _, clusters = await self._store.clusters(None)
         known = [one for one in clusters if one.status is ClusterStatus.AVAILABLE]
@@ -83,7 +87,7 @@ class IndexRebuilder:
             pause_s = min(2 * pause_s, _AGAIN_LAST_S)
 
     async def _scanned(self, cluster_id: str) -> bool:
-        """Return whether nothing is left to do for the cluster, or a job does it."""
+        """Create a job for the cluster's orphaned rebuilds, if any. Return False if the scan must be repeated."""
         try:
             cluster = await self._store.cluster(cluster_id)
             async with self._backend.engine(cluster) as engine:
@@ -91,21 +95,21 @@ class IndexRebuilder:
             known = {one.index for job in await self._jobs.running(cluster_id) for one in job.rebuilds} if found else ()
             if unknown := tuple(one for one in found if one.index not in known):
                 if await self._store.is_leased(cluster.id, self._clock.now()):
-                    return False  # an older process works on it, or has just been lost
+                    return False  # An older process is still working on it, or has just died.
                 await self._add(cluster, "", unknown)
                 _log.warning("continuing to rebuild indices", cluster=cluster.name, indices=len(unknown))
         except NotFoundError:
             return True
         except ShardliftError as error:
-            # A login that may not read mappings cannot have begun to rebuild an index.
+            # An account that cannot read mappings cannot have started a rebuild.
             return isinstance(error, EngineError) and error.status == HTTPStatus.FORBIDDEN
-        except Exception:  # noqa: BLE001  (one cluster must not hold up the others)
+        except Exception:  # noqa: BLE001  (one cluster must not block the others)
             _log.exception("could not check for rebuilt indices", cluster=cluster_id)
         return True
 
 
 async def _half_built(engine: Engine) -> tuple[Rebuild, ...]:
-    """Return the indices whose new ones exist, but have not replaced them."""
+    """Return the rebuilds whose new index exists but has not yet replaced the old one."""
     found = []
     for new in await engine.indices.marked():
         old = str(mark_of(new).get("rebuilds"))

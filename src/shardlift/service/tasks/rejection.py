@@ -1,4 +1,4 @@
-"""The request to reject a canary: what must hold, and what the hosts need, while the canary still runs."""
+"""Canary rejection requests: precondition checks and host preparation while the canary is still running."""
 
 from __future__ import annotations
 
@@ -20,13 +20,16 @@ from shardlift.text.remedy import advise
 
 @dataclass(frozen=True)
 class Rejection:
-    """Checks the request, and writes it into the task's row. The process that drives the task turns it round."""
+    """The service that validates a canary rejection and records it. The task's runner then starts the revert."""
 
     _store: Store
     _backend: Backend
 
     async def request(self, task: Task) -> None:
-        """Raises RefusedError, and changes nothing then. A repeated request does nothing."""
+        """Request the rejection of a task's canary. A repeated request has no effect.
+
+        Raises RefusedError, without changing anything, if the canary cannot be rejected.
+        """
         if _is_rejected(task):
             return
         canary = _waiting_canary(task)
@@ -48,7 +51,7 @@ class Rejection:
                 raise _refused(canary, "its task changed after the request", "check the task status, then try again")
 
     def _old_image(self, cluster: Cluster, task: Task, canary: NodePlan) -> Image:
-        """Return what the canary ran before. The database has it until the task has finished the node."""
+        """Return the canary's previous image, which stays in the database until the task has finished the node."""
         if done := [node.name for node in cluster.nodes if node.image_id == task.image_id]:
             raise _refused(canary, f"the new version is also running on {some(done)}, which cannot be reverted", GO_ON)
         try:
@@ -68,7 +71,10 @@ class Rejection:
 
 
 def _is_rejected(task: Task) -> bool:
-    """Whether the request has been accepted before. The name of a cluster means the rejection by now."""
+    """Return whether a rejection has already been accepted.
+
+    After that, the cluster name resolves to the rejection task instead of the upgrade, so `task` can be either.
+    """
     if task.kind is TaskKind.REJECTING:
         if task.status is not TaskStatus.SUCCESS:
             in_progress(task, "rejected again")
@@ -77,7 +83,7 @@ def _is_rejected(task: Task) -> bool:
 
 
 def _waiting_canary(task: Task) -> NodePlan:
-    """Return the canary if it waits for an answer. Raises RefusedError."""
+    """Return the task's canary. Raises RefusedError unless it is waiting for approval."""
     canary = task.plan.canary
     if canary is None or task.kind is not TaskKind.UPGRADING:
         lacks = "canary to reject" if canary is None else "old version to revert to, because it is not an upgrade"

@@ -1,4 +1,4 @@
-"""Rehearses the old release on every host before an operator's rollback stops a running cluster."""
+"""A test start of the old version on every host, before a manual rollback stops a running cluster."""
 
 from __future__ import annotations
 
@@ -14,7 +14,10 @@ _CAUSES_MAX = 3
 
 
 async def rehearse_rollback(keeper: Keeper, cluster: Cluster, kept: Kept, timeout_s: float) -> tuple[str, ...]:
-    """Return a warning if the result is unknown for any node. Raises RefusedError only for a proven failure."""
+    """Test that the old version starts on every host, and return a warning if any result is inconclusive.
+
+    Raises RefusedError only for a definite failure.
+    """
     stopwatch = Stopwatch()
 
     async def may_be_running(node: Node) -> bool:
@@ -50,7 +53,7 @@ async def rehearse_rollback(keeper: Keeper, cluster: Cluster, kept: Kept, timeou
 
 
 def _describe(causes: dict[str, str]) -> str:
-    """Group the nodes by cause."""
+    """Format the failure causes, grouping nodes that have the same cause."""
     nodes: dict[str, list[str]] = {}
     for name, cause in causes.items():
         nodes.setdefault(cause, []).append(name)

@@ -1,4 +1,7 @@
-"""Whether a cluster still needs the upgrade to a target. Unattended jobs rely on this, so unknown is never reached."""
+"""Detection of whether a cluster still needs an upgrade to a target version.
+
+Unattended jobs rely on the result, so an unknown state is never reported as REACHED.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +22,11 @@ from shardlift.text.remedy import Remedy, advise
 
 
 class TargetStatus(StrEnum):
-    """NEEDED: a start is the next step, although its checks can refuse it. REFUSED: an operator must decide."""
+    """The status of a cluster relative to an upgrade target.
+
+    NEEDED: the upgrade should be started, although its checks can still refuse it.
+    REFUSED: an operator must decide.
+    """
 
     NEEDED = auto()
     REACHED = auto()
@@ -29,7 +36,10 @@ class TargetStatus(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class TargetState:
-    """`task_id` and `route_id` identify the upgrade that is running or has ended early."""
+    """The state of a cluster relative to an upgrade target.
+
+    `task_id` and `route_id` identify the upgrade that is running or has ended early.
+    """
 
     cluster: Cluster
     target: Image
@@ -41,7 +51,7 @@ class TargetState:
 
 
 async def read_target_state(store: Store, backend: Backend, cluster: Cluster, target: Image) -> TargetState:
-    """Read the cluster's history, then the versions that its nodes report."""
+    """Determine whether the cluster needs the upgrade, from its history and the versions that its nodes report."""
     jobs = await JobStore(store.database).of_cluster(cluster.id, JobKind.UPGRADE)
     upgrades = await list_upgrades(store.database, cluster.id)
     reader = _Reader(backend, TargetState(cluster, target))
@@ -53,14 +63,14 @@ async def read_target_state(store: Store, backend: Backend, cluster: Cluster, ta
 
 
 def _is_unfinished(job: Job) -> bool:
-    """A job outlasts its last task until a runner ends it."""
+    """Return whether an upgrade path has work left. A job stays RUNNING after its last task until a runner ends it."""
     hop = job.last_hop
     has_arrived = len(job.task_ids) == len(job.images) and hop is not None and hop.status is TaskStatus.SUCCESS
     return job.status is JobStatus.RUNNING and not job.aborting and not has_arrived
 
 
 def _describe_early_end(upgrade: UpgradeRecord) -> str:
-    """Return the words that continue "the upgrade ...". Empty if it is running normally or has succeeded."""
+    """Return a phrase such as "was aborted", or an empty string if the upgrade is running normally or succeeded."""
     if upgrade.rejected:
         return "was rejected"
     if upgrade.recovery is TaskKind.ROLLING_BACK:
@@ -76,7 +86,11 @@ class _Reader:
     _needed: TargetState
 
     def judge_path(self, job: Job, upgrades: Sequence[UpgradeRecord]) -> TargetState:
-        """With a different target, the start reports that the cluster is busy."""
+        """Return the target state while an upgrade path is running.
+
+        If the path has a different target, the state is NEEDED, and a start request will report that the cluster is
+        busy.
+        """
         if not self._is_target(job.images[-1]):
             return self._needed
         hop = next((one for one in upgrades if one.task_id == job.task_id), None)
@@ -96,7 +110,10 @@ class _Reader:
         return self._refuse(f"{cluster.name} has an unfinished upgrade to a different target", remedy, upgrade.task_id)
 
     async def judge_nodes(self) -> TargetState | None:
-        """Return None if a node needs the upgrade. For a node that does not respond, the recorded image counts."""
+        """Return the target state based on node versions, or None if any node needs the upgrade.
+
+        The recorded image is used for nodes that do not respond.
+        """
         cluster, target = self._needed.cluster, self._needed.target
         members: dict[str, NodeSeen] = {}
         try:
@@ -119,7 +136,10 @@ class _Reader:
         return self._refuse(reason, advise("run `shardlift status {}`, and fix the problem", cluster.name))
 
     def _describe_skipped(self, members: Iterable[NodeSeen]) -> str:
-        """All known nodes run the target. Upgrades skip the others, with the warning of the rule `members_known`."""
+        """Describe the unmanaged nodes that do not run the target, given that all managed nodes do.
+
+        Upgrades skip unmanaged nodes, with a warning from the `members_known` rule.
+        """
         cluster, target = self._needed.cluster, self._needed.target
         names = [one.name for one in members if (one.engine, one.version) != (target.engine, target.version)]
         if not names:
@@ -127,7 +147,10 @@ class _Reader:
         return f"{cluster.name} has nodes that Shardlift does not manage, with a different version: {some(names)}"
 
     def judge_history(self, jobs: Sequence[Job], upgrades: Sequence[UpgradeRecord]) -> TargetState:
-        """An upgrade path can be aborted before its last hop has a task."""
+        """Return REFUSED if the last upgrade to this target ended early, and NEEDED otherwise.
+
+        Jobs are checked too, because an upgrade path can be aborted before its last hop has a task.
+        """
         upgrade = next((one for one in upgrades if self._is_target(one.image_id)), None)
         job = next((one for one in jobs if self._is_target(one.images[-1])), None)
         if job and len(job.task_ids) < len(job.images) and (upgrade is None or upgrade.created_at < job.created_at):
@@ -151,11 +174,11 @@ class _Reader:
         return replace(self._needed, state=TargetStatus.REFUSED, task_id=task_id, reason=reason, remedy=remedy)
 
     def _is_target(self, image_id: str) -> bool:
-        """An adopted cluster has no images of its own, so any image of the same release is the target."""
+        """Return whether an image is the target. For an adopted cluster, any image of the same release matches."""
         cluster, target = self._needed.cluster, self._needed.target
         if image_id == target.id or kind_of(cluster.driver).created:
             return image_id == target.id
         try:
             return self._backend.target(cluster, image_id).reference == target.reference
-        except ShardliftError:  # it has left the catalog
+        except ShardliftError:  # The image is no longer in the catalog.
             return False

@@ -1,4 +1,4 @@
-"""Checks a resolved upgrade, as one task or as an upgrade path. Nothing here changes a cluster."""
+"""Checks for a resolved upgrade, as a single task or as an upgrade path. They never modify the cluster."""
 
 from __future__ import annotations
 
@@ -21,7 +21,10 @@ from shardlift.work.snapshots import Snapshots
 
 @dataclass(frozen=True)
 class UpgradeChecker:
-    """The caller has checked the permissions. A rehearsal copies the image to the hosts, and removes it again."""
+    """A runner of pre-upgrade checks. The caller is responsible for checking permissions.
+
+    A rehearsal copies the image to the hosts and removes it afterwards.
+    """
 
     _admission: Admission
     _snapshots: Snapshots
@@ -63,7 +66,10 @@ class UpgradeChecker:
         return replace(_block(check, found), with_downtime=restart)
 
     async def find_snapshot_obstacles(self, upgrade: ResolvedUpgrade) -> tuple[Finding, ...]:
-        """Return what would prevent the requested snapshot. Its turn may come at night, when nobody is watching."""
+        """Return the findings that would prevent the requested snapshot.
+
+        They are checked in advance, because the snapshot may start later, while no operator is watching.
+        """
         error = await self._snapshots.obstacle(upgrade.cluster) if upgrade.request.snapshot else None
         if error is None:
             return ()
@@ -72,9 +78,12 @@ class UpgradeChecker:
         return (blocks(name, reason=reason, evidence=error.message, remedy=remedy, rule="snapshot_possible"),)
 
     async def write_runbook(self, upgrade: ResolvedUpgrade) -> tuple[Action, ...]:
-        """Return one task as requests and commands for an operator. Raises RefusedError if a rule blocks it."""
+        """Return the requests and commands for performing the upgrade manually.
+
+        Raises RefusedError if it is blocked.
+        """
         cluster, request, admission = upgrade.cluster, upgrade.request, self._admission
-        intent = upgrade_intent(cluster, request, snapshot_first=request.policy.downtime)  # its first action
+        intent = upgrade_intent(cluster, request, snapshot_first=request.policy.downtime)  # The first runbook step.
         report, rule_input = await check_rules(admission.backend, admission.clock, cluster, upgrade.target, intent)
         plan = required_plan(cluster, upgrade.target, report, TaskKind.UPGRADING)
         if any(node.spare for node in plan.nodes):

@@ -1,4 +1,4 @@
-"""Requests about upgrade paths that have started. `upgrades.py` starts them, and `work/stages.py` runs their hops."""
+"""Queries and control of started upgrade paths. `upgrades.py` starts them, and `work/stages.py` runs their hops."""
 
 from __future__ import annotations
 
@@ -28,18 +28,18 @@ class UpgradePaths:
 
     @needs(Right.REBUILD_INDICES)
     async def allow_rebuilds(self, cluster: Cluster) -> None:
-        """Let the running path rebuild the indices that its next hop cannot open, and then go on."""
+        """Allow the running upgrade path to rebuild the indices that its next hop cannot open, and resume it."""
         note("route.reindex", project_id=cluster.project_id, cluster_id=cluster.id)
         await self._jobs.resume((await self._running(cluster)).id, reindex=True)
 
     @needs(Right.SEE)
     async def running(self) -> dict[str, UpgradePath]:
-        """Return the RUNNING path of each cluster that has one, by the cluster's id."""
+        """Return the running upgrade paths, by cluster ID."""
         return {one.cluster_id: one.as_path() for one in await self._jobs.active(JobKind.UPGRADE)}
 
     @needs(Right.SEE)
     async def newest(self, cluster: Cluster) -> UpgradePath:
-        """Return the newest upgrade path of the cluster. Raises NotFoundError if there was none."""
+        """Return the cluster's latest upgrade path. Raises NotFoundError if it has none."""
         upgrade_paths = await self._jobs.of_cluster(cluster.id, JobKind.UPGRADE, limit=1)
         if not upgrade_paths:
             raise NotFoundError(
@@ -57,18 +57,18 @@ class UpgradePaths:
 
     @needs(Right.RUN_TASKS)
     async def resume(self, cluster: Cluster) -> UpgradePath:
-        """Try now to begin the next hop, instead of half a minute after the last try."""
+        """Try to start the next hop immediately, instead of 30 seconds after the last attempt."""
         note("route.resume", project_id=cluster.project_id, cluster_id=cluster.id)
         await self._jobs.resume((await self._running(cluster)).id)
         return await self.newest(cluster)
 
     @needs(Right.RUN_TASKS)
     async def abort(self, cluster: Cluster) -> UpgradePath:
-        """Begin no further hop, and abort the task of the present one."""
+        """Abort the upgrade path and the task of its current hop."""
         note("route.abort", project_id=cluster.project_id, cluster_id=cluster.id)
         upgrade_path = await self._running(cluster)
         await self._jobs.abort(upgrade_path.id, self._clock.now())
-        # The next hop may have begun just before. None begins afterwards.
+        # Reload the job: a hop may have started just before the abort. None can start after it.
         job = await self._jobs.get(upgrade_path.id)
         if job is not None and job.task_id is not None:
             task = await self._store.task(job.task_id)

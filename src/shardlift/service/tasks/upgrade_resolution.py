@@ -1,4 +1,4 @@
-"""Resolves an upgrade request against the cluster as it is now. Every check and every start begins here."""
+"""Resolution of an upgrade request against the current cluster state, the first step of every check and start."""
 
 from __future__ import annotations
 
@@ -24,13 +24,16 @@ class ResolvedUpgrade:
 
     @property
     def kind(self) -> UpgradeKind:
-        """The kind for this cluster alone. Without an upgrade path it is a task, whose rules explain why."""
+        """The upgrade kind for this cluster on its own.
+
+        If no path exists, it is TASK, so that the rules explain why.
+        """
         request = self.request
         return choose_upgrade_kind(clusters=1, hops=len(self.hops), via=request.via, snapshot=request.snapshot)
 
     @property
     def needs_path(self) -> bool:
-        """Whether a check must cover an upgrade path. A snapshot does not change that."""
+        """Whether the check must cover an upgrade path, regardless of any requested snapshot."""
         kind = choose_upgrade_kind(clusters=1, hops=len(self.hops), via=self.request.via, snapshot=False)
         return kind is UpgradeKind.PATH
 
@@ -55,7 +58,10 @@ def resolve_images(backend: Backend, cluster: Cluster, request: UpgradeRequest) 
 
 
 def require_group(clusters: Sequence[Cluster]) -> None:
-    """Raise UsageError unless these are different clusters of one project. Each shows the name of the one before it."""
+    """Raise UsageError unless the clusters are distinct and belong to the same project.
+
+    A group cannot span projects, because each cluster's status shows the name of the preceding cluster.
+    """
     seen: set[str] = set()
     for one in clusters:
         if one.id in seen:

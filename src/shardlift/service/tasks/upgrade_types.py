@@ -1,6 +1,6 @@
-"""Which upgrades a cluster accepts: the three upgrade types of CSS with their images, and who works on the hosts.
+"""The upgrades that a cluster supports: the three CSS upgrade types, their images, and host access requirements.
 
-The list of target images and the upgrade itself ask the same functions, so an upgrade accepts what the list offers.
+Listing targets and starting an upgrade use the same functions, so every listed image is accepted.
 """
 
 from __future__ import annotations
@@ -17,18 +17,18 @@ from shardlift.text.remedy import advise
 
 
 class UnreachedError(UsageError):
-    """Shardlift cannot reach the hosts, and the request names nobody who works there."""
+    """Raised when Shardlift has no host access and the request specifies no other way to perform the host steps."""
 
 
 def upgrade_type_of(cluster: Cluster, image: Image) -> str:
-    """Return the type of an upgrade of the cluster to the image."""
+    """Return the CSS upgrade type for a target image: `same`, `cross` or `cross-engine`."""
     if cluster.engine is not image.engine:
         return "cross-engine"
     return "same" if cluster.version == image.version else "cross"
 
 
 def targets(cluster: Cluster, upgrade_type: str, images: Sequence[Image]) -> tuple[Image, ...]:
-    """Return the images that an upgrade of this type accepts, in the order of `images`, which is the catalogue."""
+    """Return the catalog images that are valid targets for the upgrade type, in catalog order."""
     releases = _releases(cluster, images)
     return tuple(
         image
@@ -41,14 +41,15 @@ def targets(cluster: Cluster, upgrade_type: str, images: Sequence[Image]) -> tup
 
 
 def usual_target(cluster: Cluster, images: Sequence[Image]) -> str:
-    """Return the release that a check takes if its request names none."""
+    """Return the release to use when a request does not specify a target."""
     return "{}:{}".format(*next_release(_releases(cluster, images), images))
 
 
 def require_type(cluster: Cluster, image: Image, upgrade_type: str, images: Sequence[Image]) -> None:
-    """Raise UsageError unless the upgrade is of this type. `same` also needs a newer image than the present one.
+    """Raise UsageError unless the upgrade has the given type.
 
-    Otherwise a program that installs the first image of `same` every week would go back and forth between two.
+    The type `same` also requires an image newer than the current one. Otherwise, a script that regularly installs the
+    first listed image would alternate between two images.
     """
     actual = upgrade_type_of(cluster, image)
     if actual != upgrade_type:
@@ -74,20 +75,26 @@ def require_type(cluster: Cluster, image: Image, upgrade_type: str, images: Sequ
 
 
 def _is_newer(image: Image, cluster: Cluster, images: Sequence[Image]) -> bool:
-    """Of two images of one version, the newer one comes first in the catalogue. One that has left it is the oldest."""
+    """Return whether the image is newer than the cluster's image of the same version.
+
+    The catalog lists newer images first. An image that is no longer listed counts as the oldest.
+    """
     order = [one.id for one in images]
     return cluster.image_id not in order or order.index(image.id) < order.index(cluster.image_id)
 
 
 def _releases(cluster: Cluster, images: Sequence[Image]) -> set[tuple[EngineKind, Version]]:
-    """Return the releases that the nodes run: two of them after an upgrade that ended half done."""
+    """Return the releases that the nodes run. There are two after a partial upgrade."""
     plain = filter(None, map(plain_release, {node.image_id for node in cluster.nodes}))
     known = {image.id: (image.engine, image.version) for image in (*plain, *images)}
     return {known.get(node.image_id, (cluster.engine, cluster.version)) for node in cluster.nodes}
 
 
 def require_hands(cluster: Cluster, hosts: Hosts, policy: Policy, strategy: Strategy) -> None:
-    """Raise UsageError unless the request says who works on the hosts, if Shardlift cannot."""
+    """Raise UsageError if the policy or strategy is incompatible with Shardlift's access to the hosts.
+
+    Without host access, the request must specify manual steps or a host command.
+    """
     if not isinstance(hosts, Driver) and not policy.operated:
         raise UnreachedError(
             f"Shardlift has no access to the hosts of {cluster.name}",
@@ -116,7 +123,7 @@ def require_hands(cluster: Cluster, hosts: Hosts, policy: Policy, strategy: Stra
 
 
 def require_host_access(cluster: Cluster, hosts: Hosts) -> None:
-    """Raise UsageError unless Shardlift logs in on the hosts of the cluster."""
+    """Raise UsageError unless Shardlift can log in to the cluster's hosts."""
     if not hosts.inspects:
         raise UsageError(
             f"Shardlift has no access to the hosts of {cluster.name}",

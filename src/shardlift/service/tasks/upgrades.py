@@ -37,9 +37,10 @@ _CONCURRENT_CHECKS = 4
 
 @dataclass(frozen=True, slots=True)
 class StartedUpgrade:
-    """A task or an upgrade path has a `task`. A group has a `group_id` and `warnings` instead.
+    """The result of starting an upgrade.
 
-    `checks`: the check of each cluster's first hop, by the cluster's name.
+    A single task or an upgrade path sets `task`. A group sets `group_id` and `warnings` instead. `checks` holds the
+    check of each cluster's first hop, by cluster name.
     """
 
     task: Task | None = None
@@ -51,7 +52,7 @@ class StartedUpgrade:
 @guarded
 @dataclass(frozen=True)
 class Upgrades:
-    """Checks and starts the upgrades of all clusters."""
+    """The service that checks and starts upgrades."""
 
     _admission: Admission
     _adoption: Adoption
@@ -61,11 +62,14 @@ class Upgrades:
 
     @needs(Right.CHECK)
     async def resolve(self, request: UpgradeRequest, project_id: str | None = None) -> ResolvedUpgrade:
-        """Return the request with the cluster's current versions, its target and its hops. Changes nothing."""
+        """Resolve a request's target and hops against the cluster's current versions. Changes nothing."""
         return await self._resolve(await self._admission.store.cluster(request.cluster_id, project_id), request)
 
     async def _resolve(self, cluster: Cluster, request: UpgradeRequest, *, store: bool = False) -> ResolvedUpgrade:
-        """`store`: also record the versions, because operators can upgrade nodes without Shardlift."""
+        """Authorize, validate and resolve an upgrade request.
+
+        With `store`, also record the current versions, because operators can upgrade nodes without Shardlift.
+        """
         permit_policy(request.policy)
         require_fitting(request.policy, request.strategy, request.batch_size)
         return resolve_images(self._admission.backend, await self._adoption.refreshed(cluster, keep=store), request)
@@ -76,7 +80,7 @@ class Upgrades:
         backend = self._admission.backend
         return await read_target_state(self._admission.store, backend, cluster, backend.target(cluster, image))
 
-    # checks
+    # Checking upgrades
 
     @needs(Right.CHECK)
     async def check(
@@ -96,7 +100,10 @@ class Upgrades:
     async def check_group(
         self, requests: Sequence[UpgradeRequest], report_progress: Callable[[int], None] = lambda _done: None
     ) -> tuple[Checked, ...]:
-        """Check several clusters concurrently. Changes nothing. `report_progress` gets the number that are done."""
+        """Check several clusters concurrently, without changing them.
+
+        `report_progress` receives the completed count.
+        """
         return await self._check_group(requests, report_progress, starting=False)
 
     async def _check_group(
@@ -121,18 +128,18 @@ class Upgrades:
         return tuple(await asyncio.gather(*map(check_member, clusters, requests)))
 
     async def _prepare_start_check(self, upgrade: ResolvedUpgrade) -> ResolvedUpgrade:
-        """Verify the repositories that the upgrade relies on, and leave the rehearsal to the start of each hop."""
+        """Verify the snapshot repositories that the upgrade needs, and defer the rehearsal to the start of each hop."""
         intent = upgrade_intent(upgrade.cluster, upgrade.request, snapshot_first=upgrade.request.snapshot)
         cluster = await self._admission.verify_backups(upgrade.cluster, intent)
         return replace(upgrade, cluster=cluster, request=replace(upgrade.request, rehearse=False))
 
     @needs(Right.RUN_TASKS)
     async def runbook(self, request: UpgradeRequest) -> tuple[Action, ...]:
-        """Return one task as requests and commands for an operator. Changes nothing."""
+        """Return the requests and commands for performing a single-hop upgrade manually. Changes nothing."""
         _require_single_task(request)
         return await self._checker.write_runbook(await self.resolve(request))
 
-    # starts
+    # Starting upgrades
 
     @needs(Right.RUN_TASKS)
     async def start(
@@ -143,10 +150,10 @@ class Upgrades:
         kind: UpgradeKind | None = None,
         patience: Patience | None = None,
     ) -> StartedUpgrade:
-        """Check one cluster's upgrade, and store it. Raises RefusedError, and BusyError if other work is in the way.
+        """Check and start the upgrade of one cluster. Raises RefusedError, or BusyError if other work is running.
 
-        With a snapshot, an upgrade path is a group of one. Otherwise this returns when all hosts are prepared, or
-        when `patience` ends.
+        An upgrade with a snapshot is queued as a group of one. Otherwise, this returns when all hosts are prepared or
+        when `patience` expires.
         """
         if kind is UpgradeKind.TASK:
             _require_single_task(request)
@@ -178,7 +185,7 @@ class Upgrades:
         return StartedUpgrade(task, checks=checks)
 
     async def _plan_job(self, upgrade: ResolvedUpgrade) -> Job:
-        """Check all hops, and return their job. Raises RefusedError."""
+        """Check all hops and build the job for the upgrade path. Raises RefusedError if a hop is blocked."""
         hops = await self._checker.check(await self._prepare_start_check(upgrade), as_path=True)
         if blocking := UpgradePathReport(upgrade.cluster.id, hops).blocking:
             raise RefusedError(
@@ -190,9 +197,9 @@ class Upgrades:
 
     @needs(Right.RUN_TASKS)
     async def start_group(self, requests: Sequence[UpgradeRequest]) -> StartedUpgrade:
-        """Check all clusters, then queue them in this order.
+        """Check all clusters, then queue their upgrades in the given order.
 
-        Stores nothing if one cluster cannot start now, and raises its error, or RefusedError with all findings.
+        If any cluster cannot start now, store nothing and raise its error, or a RefusedError with all findings.
         """
         for request in requests:
             _permit_job(request)
@@ -205,9 +212,9 @@ class Upgrades:
 
     @needs(Right.RUN_TASKS)
     async def queue(self, requests: Sequence[UpgradeRequest], *, group_id: str | None = None) -> str:
-        """Store a job for each request, or for none. Each is checked and starts when the previous one has succeeded.
+        """Store one job per request, atomically. Each job is checked and started after the previous one succeeds.
 
-        Returns the ID of the group, by default that of the first job. Each cluster gets an audit record.
+        Returns the group ID, which defaults to the ID of the first job. Each cluster gets an audit record.
         """
         clusters, jobs = await self._find_group(requests), list[Job]()
         for at, (cluster, request) in enumerate(zip(clusters, requests, strict=True)):
@@ -224,7 +231,7 @@ class Upgrades:
             jobs.append(replace(job, after=jobs[-1].id, waits=queued_after(clusters[at - 1])) if at else job)
         await self._jobs.add(*jobs)
         if (act := current_act()) is not None:
-            for one in clusters[:-1]:  # the record of the request itself names the last one
+            for one in clusters[:-1]:  # The request's own audit record covers the last cluster.
                 await self._audit.record(replace(act, cluster_id=one.id), ACCEPTED)
         return group_id or jobs[0].id
 
@@ -252,7 +259,6 @@ class Upgrades:
 
 
 def _get_action(kind: UpgradeKind) -> str:
-    """Return the action in the audit log."""
     return "upgrade" if kind is UpgradeKind.TASK else "route.begin"
 
 
@@ -261,7 +267,7 @@ def _note_start(cluster: Cluster, kind: UpgradeKind) -> None:
 
 
 def _permit_job(request: UpgradeRequest) -> None:
-    """Raise NotPermittedError unless the caller may request all that a job will do. The runner does not check again."""
+    """Raise NotPermittedError unless the caller may perform every action of the job. The runner does not recheck."""
     permit_policy(request.policy)
     if request.reindex:
         require(Right.REBUILD_INDICES)

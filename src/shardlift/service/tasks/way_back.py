@@ -1,4 +1,4 @@
-"""The two ends of an upgrade with kept files: its rollback, and `finalize`, which frees them."""
+"""Requests to roll back an upgrade, or to finalize it by deleting its rollback data."""
 
 from __future__ import annotations
 
@@ -27,13 +27,16 @@ from shardlift.text.readable import some
 from shardlift.text.remedy import advise
 
 _LOOKED_AT_MAX = 100
-_CHECKS_TIMEOUT_S = 1500.0  # the CLI waits 1,800 s for the response
+_CHECKS_TIMEOUT_S = 1500.0  # Below the CLI's response timeout of 1,800 s.
 _CHANGE = SubStep.NODE_REPLACEMENT
 
 
 @dataclass(frozen=True, slots=True)
 class Finalized:
-    """`left`: a line for each host that has not freed its files. The runner tries again."""
+    """The result of finalizing an upgrade.
+
+    `left` has a message for each host that did not delete its rollback data. The runner retries those hosts.
+    """
 
     kept: Kept
     left: tuple[str, ...] = ()
@@ -42,7 +45,10 @@ class Finalized:
 @guarded
 @dataclass(frozen=True)
 class WayBack:
-    """Each request takes the upgrade, or any later task of its cluster. `_held` takes a cluster's lease."""
+    """The service that rolls back and finalizes upgrades.
+
+    Each method accepts the upgrade task or any later task of the cluster. `_held` acquires a cluster's lease.
+    """
 
     _store: Store
     _backend: Backend
@@ -52,19 +58,25 @@ class WayBack:
 
     @needs(Right.SEE)
     async def kept_of(self, task: Task) -> Kept:
-        """Return what the hosts keep. Raises RefusedError if that is nothing, and BusyError while a task runs."""
+        """Return the record of the cluster's rollback data.
+
+        Raises RefusedError if there is none, and BusyError while a task is running.
+        """
         return (await self._found(task))[1]
 
     @needs(Right.ROLL_BACK)
     async def rollback(self, task: Task, *, rehearse: bool = True) -> Task:
-        """Verify all nodes and their kept files, and store the rollback. The caller has the operator's confirmation."""
+        """Verify all nodes and their rollback data, then store the rollback task.
+
+        The caller must already have the operator's confirmation.
+        """
         note("rollback", project_id=task.project_id, cluster_id=task.cluster_id, task_id=task.id)
         cluster, kept = await self._found(task)
         keeper = able(self._backend.hosts(cluster), Keeper, "roll back")
         deadline_s = self._clock.elapsed_s() + _CHECKS_TIMEOUT_S if rehearse else None
 
         async def with_lease() -> Task:
-            """A sandbox runs for minutes. No other request may finalize or clean up the hosts in that time."""
+            """Hold the lease so that no other request finalizes or cleans up the hosts during the long rehearsal."""
             async with self._held(cluster.id):
                 return await self._start_rollback(keeper, *await self._found(task), deadline_s)
 
@@ -77,7 +89,7 @@ class WayBack:
         return await self._store.task(back.id)
 
     async def _start_rollback(self, keeper: Keeper, cluster: Cluster, kept: Kept, deadline_s: float | None) -> Task:
-        """`deadline_s`: when the rehearsal times out. None skips it."""
+        """Check and store the rollback task. `deadline_s` is the rehearsal's deadline, or None to skip it."""
         upgrade = await self._store.task(kept.task_id)
         async with self._backend.engine(cluster) as engine:
             await require_same_nodes(cluster, engine, upgrade.total)
@@ -103,7 +115,10 @@ class WayBack:
 
     @needs(Right.RUN_TASKS)
     async def finalize(self, task: Task) -> Finalized:
-        """End the way back, and free the kept files. Raises RefusedError while they may be the only good data."""
+        """Delete the rollback data, which makes a rollback impossible.
+
+        Raises RefusedError while it may be the only intact copy of the data.
+        """
         note("finalize", project_id=task.project_id, cluster_id=task.cluster_id, task_id=task.id)
         cluster, kept = await self._found(task)
         await self._require_may_finalize(cluster, kept)
@@ -120,18 +135,18 @@ class WayBack:
 
         async def attempt() -> tuple[str, ...]:
             async with self._held(cluster.id) as lease:
-                await self._require_may_finalize(cluster, kept)  # a rollback may have held the lease until now
+                await self._require_may_finalize(cluster, kept)  # A rollback may have just released the lease.
                 journal = WayBackJournal(self._store.database, lease)
                 await journal.give_up_kept(idle=True)
                 return await free_kept_files(journal, self._backend.hosts(cluster), cluster)
 
         left, jobs = await despite_late_renewals(attempt), JobStore(self._store.database)
-        for path in await jobs.active(JobKind.UPGRADE, cluster.id):  # its next hop has waited for this
+        for path in await jobs.active(JobKind.UPGRADE, cluster.id):  # The next hop is waiting for this.
             await jobs.resume(path.id)
         return Finalized(kept, left)
 
     async def _require_may_finalize(self, cluster: Cluster, kept: Kept) -> None:
-        """Raise NotPermittedError if the caller would delete the data for an administrator's rollback."""
+        """Raise NotPermittedError if the caller would delete data that an administrator's rollback needs."""
         if may(Right.ROLL_BACK):
             return
         _, rollbacks = await self._store.tasks(cluster.id, TaskKind.ROLLING_BACK)
@@ -171,12 +186,12 @@ class WayBack:
 
 
 def _has_changed(task: Task) -> bool:
-    """Whether the task may have given a node another release."""
+    """Return whether the task may have changed the version of any node."""
     return any(row.begin for row in task.steps if row.order == _CHANGE)
 
 
 def _nothing_kept(cluster: Cluster, last: Task | None) -> RefusedError:
-    """`last`: the newest task that has given its nodes another image."""
+    """Build the error that explains why there is no rollback data. `last` is the latest task that changes images."""
     remedy = "restore a snapshot from before the upgrade into a new cluster: see `shardlift docs recovery`"
     if last is None:
         why, remedy = "Shardlift has not upgraded it", "only an upgrade with --downtime saves rollback data"

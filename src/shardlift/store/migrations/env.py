@@ -1,4 +1,4 @@
-"""Alembic's entry point: runs the migrations on the connection that `store.schema` gives."""
+"""The Alembic environment, which runs migrations on the connection that `store.schema` provides."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from alembic import context
 
 from shardlift.store.tables import metadata
 
-# One transaction for all migrations. Alembic would otherwise not use one with SQLite, although SQLite can do it.
+# Run all migrations in one transaction. SQLite supports transactional DDL, but Alembic does not use it by default.
 context.configure(
     connection=context.config.attributes["connection"],
     target_metadata=metadata,

@@ -1,4 +1,4 @@
-"""The schema of version 0.1.0"""
+"""Create the initial schema of version 0.1.0."""
 
 from __future__ import annotations
 

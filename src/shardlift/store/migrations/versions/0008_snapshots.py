@@ -1,4 +1,4 @@
-"""Snapshots: settings of each cluster, and notes"""
+"""Add per-cluster snapshot settings and snapshot notes."""
 
 from __future__ import annotations
 

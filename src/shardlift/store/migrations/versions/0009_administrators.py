@@ -1,4 +1,4 @@
-"""Administrators: a flag of each key"""
+"""Add the administrator flag to access keys."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from alembic import op
 revision = "0009"
 down_revision = "0008"
 
-# The first start of a home makes the project `default`, and a key with the same time. Later keys of that project may
-# belong to tenants, so they get no rights. Nor does a project that someone created by name before the first start.
+# The first startup creates the `default` project and a key with the same timestamp. Only that key is promoted. Later
+# keys may belong to tenants, and a project that was created explicitly before the first startup is excluded too.
 _FIRST_KEY = """
 UPDATE access_key SET administrator = true WHERE ak IN (
     SELECT access_key.ak FROM access_key JOIN project ON project.id = access_key.project_id

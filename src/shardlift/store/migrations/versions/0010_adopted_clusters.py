@@ -1,4 +1,4 @@
-"""Adopted clusters: how to reach them, and the URL of each node"""
+"""Add connection settings and node URLs for adopted clusters."""
 
 from __future__ import annotations
 

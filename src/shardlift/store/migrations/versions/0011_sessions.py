@@ -1,4 +1,4 @@
-"""Sessions of the page, and the links that open them"""
+"""Add web UI sessions and sign-in links."""
 
 from __future__ import annotations
 

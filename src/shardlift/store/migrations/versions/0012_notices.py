@@ -1,4 +1,4 @@
-"""Notices about tasks: each is sent once, also across restarts"""
+"""Add a table of task notifications, so that each is sent only once across restarts."""
 
 from __future__ import annotations
 

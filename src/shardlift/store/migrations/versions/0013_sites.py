@@ -1,4 +1,4 @@
-"""Sites: which processes reach the hosts of a cluster"""
+"""Add the cluster site, which determines the processes that can reach its hosts."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Digests that link the records of the audit log, and how far each export of it is"""
+"""Add the audit log's hash chain and export positions."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""When a task last copied data: another process can say whether it has stalled"""
+"""Record when a task last copied data, so that other processes can detect a stall."""
 
 from __future__ import annotations
 

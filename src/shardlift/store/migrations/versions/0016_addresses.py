@@ -1,4 +1,4 @@
-"""Nodes of existing clusters may have the same address, because private networks do"""
+"""Allow nodes of adopted clusters to share an address, because private networks can overlap."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The course of each task for the plots of the page, and upgrade paths that follow each other"""
+"""Add task time series for the web UI's charts, and dependencies between upgrade paths."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Keys that may only look, and whose sign-in each session is"""
+"""Add read-only keys, and record the account and link of each session."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ down_revision = "0017"
 
 
 def upgrade() -> None:
-    # An older process would give such a key an ordinary token at a rotation (see `store.keys`).
+    # Prevent an older process from giving a read-only key a regular token during rotation (see `store.keys`).
     marked = sa.CheckConstraint("NOT viewer OR token_sha256 LIKE '-%'", name="ck_access_key_viewer")
     op.add_column("access_key", sa.Column("viewer", sa.Boolean(), marked, server_default=sa.false(), nullable=False))
     op.add_column("session", sa.Column("account", sa.String(length=64), server_default="", nullable=False))

@@ -1,4 +1,4 @@
-"""Jobs instead of routes, and tasks that still have to prepare their hosts"""
+"""Replace routes with jobs, and track tasks whose hosts are not yet prepared."""
 
 from __future__ import annotations
 
@@ -12,7 +12,8 @@ down_revision = "0018"
 
 
 def upgrade() -> None:
-    # An older process would run such a task without a rehearsal. It must first clear `at_rest`, and now it cannot.
+    # An older process would run an unprepared task without a rehearsal. To start it, that process must clear `at_rest`,
+    # which this constraint prevents.
     unbegun = sa.CheckConstraint("to_prepare IS NULL OR at_rest", name="ck_task_to_prepare")
     op.add_column("task", sa.Column("to_prepare", sa.String(length=16), unbegun, nullable=True))
     op.create_table(

@@ -1,4 +1,4 @@
-"""The group of each job, and the failed attempts and waits of each task"""
+"""Add job groups, and the history of task failures and waits."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The files that a cluster's hosts keep for a rollback, and rejected canaries"""
+"""Add columns for rollback data and canary rejection."""
 
 from __future__ import annotations
 

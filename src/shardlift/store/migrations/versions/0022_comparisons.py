@@ -1,4 +1,4 @@
-"""Jobs that compare the answers of two versions"""
+"""Add columns for jobs that compare the query results of two versions."""
 
 from __future__ import annotations
 

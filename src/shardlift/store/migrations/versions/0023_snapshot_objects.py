@@ -1,4 +1,4 @@
-"""The templates, pipelines, scripts, policies and aliases that belong to each snapshot"""
+"""Add a table for the templates, pipelines, scripts, policies and aliases saved with each snapshot."""
 
 from __future__ import annotations
 

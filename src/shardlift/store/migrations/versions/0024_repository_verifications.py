@@ -1,4 +1,4 @@
-"""The results of snapshot repository verifications"""
+"""Add a column for snapshot repository verification results."""
 
 from __future__ import annotations
 
