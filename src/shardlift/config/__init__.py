@@ -1,1 +1,1 @@
-"""What the operator configures: settings, the home folder, and the reading of their files."""
+"""Configuration: settings, the state directory, and configuration file parsing."""

@@ -1,4 +1,4 @@
-"""Read the settings file of the service as systemd does, so that root's commands and the service agree."""
+"""A systemd-compatible EnvironmentFile parser, so that root's commands and the service see the same settings."""
 
 from __future__ import annotations
 
@@ -20,9 +20,9 @@ _NAME = re.compile(r"[A-Za-z_]\w*", re.ASCII)
 
 
 def variables(content: bytes) -> Mapping[str, str]:
-    """Return the variables of an EnvironmentFile. systemd ignores other lines, such as those with `export`.
+    """Parse the variables of an EnvironmentFile. Like systemd, ignore other lines, such as those with `export`.
 
-    A value is any number of quoted parts, and then a plain one. In the plain part, quotes are usual characters.
+    A value consists of any number of quoted parts followed by an unquoted part, in which quotes are literal.
     """
     found: dict[str, str] = {}
     for entry in _ENTRY.finditer(text_of(content, "#")):
@@ -34,7 +34,7 @@ def variables(content: bytes) -> Mapping[str, str]:
 
 
 def exported(content: bytes) -> list[str]:
-    """Return the variables that are written with `export`. Neither systemd nor `variables` sees them."""
+    """Return the names of variables declared with `export`, which systemd and `variables` both ignore."""
     names = (
         (entry["name"] or "").split() for entry in _ENTRY.finditer(text_of(content, "#")) if entry["plain"] is not None
     )

@@ -1,8 +1,8 @@
-"""The folder SHARDLIFT_HOME on disk: who may enter it, its locks, and the names that may become part of its paths.
+"""The state directory (SHARDLIFT_HOME): permissions, file locks and path validation.
 
-Only Shardlift's own user can open the files of a home. When Shardlift runs as root, engines run as other users. They
-must pass through the home to their own folder, their engine and their Java. So for root, the home and the folders on
-that way have mode 0711: others can pass, but cannot list them. docs/decisions/files.md has the reasons.
+Only Shardlift's own user can open its files. When Shardlift runs as root, engines run as other users, who must traverse
+the state directory to reach their node directory, engine and JVM. In that case the directories on those paths have mode
+0711, so that other users can traverse but not list them. See docs/decisions/files.md.
 """
 
 from __future__ import annotations
@@ -25,17 +25,17 @@ from typing import TYPE_CHECKING
 
 from shardlift.errors import BusyError, ShardliftError, UsageError
 
-if TYPE_CHECKING:  # slow to import, and a command that only asks a server needs no lock
+if TYPE_CHECKING:  # slow to import, and commands that only query a server need no lock
     from filelock import FileLock
 
 SYSTEM_HOME = Path("/var/lib/shardlift")
-SYSTEM_SETTINGS = Path("/etc/shardlift.env")  # the settings of the service, which has the home of the system
+SYSTEM_SETTINGS = Path("/etc/shardlift.env")  # settings of the service, which uses the system state directory
 
 PRIVATE = 0o700
 PASSAGE = 0o711
 PRIVATE_FILE = 0o600
 
-# The widest mode of each folder of a home, by pattern.
+# The most permissive mode allowed for each subdirectory, by glob pattern.
 _FOLDERS = {
     "host-commands": PRIVATE,
     "images": PASSAGE,
@@ -47,20 +47,20 @@ _FOLDERS = {
     "nodes/*": PASSAGE,
     "sim": PRIVATE,
 }
-_NODE = 0o751  # the group of a node's folder is that of its engine's user
-# Our files by name, because a home may have files of others. `master.key` is not among them: if others can read it,
-# `store.encryption` reports that, because the key must then be replaced.
+_NODE = 0o751  # a node directory belongs to the group of the engine's user
+# Listed by name, because the directory may contain unrelated files. `master.key` is left out: if other users can read
+# it, the key must be replaced, and `store.encryption` reports that.
 _FILES = ("shardlift.*", "home.id*", "serve.json*", "serve.lock", "credentials.toml*", "master.key.lock", "users.lock")
 _NAMES = (*_FILES, "master.key*", "host-commands", "images", "jvms", "nodes", "sim", "lost+found")
-# A database whose content is now in PostgreSQL has this name, and the time.
+# A database that was copied to PostgreSQL is renamed to this prefix plus a timestamp.
 _COPIED = "shardlift.db.copied-"
-# Files that a home only has after its first project, and those that it only has after its first start. Images are not
-# among them: they can be there before any database.
+# Files that exist only after the first project is created, and only after the first start. Images are left out, because
+# they can exist before any database.
 _AFTER_PROJECT = ("credentials.toml", "nodes/*", "sim/*.json", f"{_COPIED}*")
 _AFTER_START = (*_AFTER_PROJECT, "master.key", "shardlift.db-wal")
 
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,127}")
-# Errors of the machine, with their remedies. Every other OSError is a bug in Shardlift.
+# Remedies for errors caused by the environment. Any other OSError is a bug in Shardlift.
 _REFUSALS = {
     errno.ENOSPC: "free up space on that disk, then repeat the command",
     errno.EDQUOT: "free up space or increase this user's quota, then repeat the command",
@@ -79,9 +79,9 @@ _REFUSALS = {
 
 
 def default_home() -> Path:
-    """Return the user's data folder. Root and the user of the service have the home of the system.
+    """Return the default state directory, which is normally the user's data directory.
 
-    The users of engines can reach that one.
+    Root and the service user get the system-wide directory, which the engines' users can reach.
     """
     if os.geteuid() == 0 or (SYSTEM_HOME.exists() and SYSTEM_HOME.stat().st_uid == os.geteuid()):
         return SYSTEM_HOME
@@ -91,9 +91,9 @@ def default_home() -> Path:
 
 
 def home_named(text: str) -> Path:
-    """Return the folder that SHARDLIFT_HOME names. Files and containers do not expand `~` as a shell does.
+    """Convert the value of SHARDLIFT_HOME to an absolute path, with a warning if it is relative.
 
-    A relative path works, with a warning.
+    Expands `~`, because environment files and containers do not.
     """
     with suppress(RuntimeError):  # there is no such user
         text = str(Path(text).expanduser())
@@ -103,18 +103,17 @@ def home_named(text: str) -> Path:
     return path
 
 
-@cache  # once in a process, however often it reads its settings
+@cache  # warn once per process, even if the settings are reloaded
 def warn(text: str) -> None:
     sys.stderr.write(f"warning: {text}\n")
 
 
 def is_path_part(text: str) -> bool:
-    """Return whether the text is safe as one part of a path."""
     return _NAME.fullmatch(text) is not None
 
 
 def path_part(text: str, field: str) -> str:
-    """Return the text if it is safe as one part of a path. Raises UsageError otherwise."""
+    """Return `text` if it is safe to use as a path component; otherwise raise UsageError."""
     if not is_path_part(text):
         raise UsageError(
             f"{field} {text!r} is not a valid directory name",
@@ -126,9 +125,12 @@ def path_part(text: str, field: str) -> str:
 
 
 def home_id(home: Path) -> str:
-    """Return the id of this home. It stays the same when the home moves, or its machine gets another name."""
+    """Return the ID of the state directory, creating it on first use.
+
+    The ID does not change when the directory is moved or the machine is renamed.
+    """
     path = home / "home.id"
-    if not path.exists():  # readers take no lock: a process that froze with it would stop all others
+    if not path.exists():  # readers take no lock, because a frozen holder would block all other processes
         with file_lock(home / "home.id.lock"):
             if not path.exists():
                 write_file(path, uuid.uuid4().hex)
@@ -140,13 +142,13 @@ def file_lock(path: Path) -> FileLock:
     from filelock import FileLock  # noqa: PLC0415 - as above
 
     _restrict(path, PRIVATE_FILE)
-    # Without real locks, a killed process would lock this home for ever. Then an error is better.
+    # With a soft lock, a killed process would lock the directory forever. An error is preferable.
     return FileLock(path, mode=PRIVATE_FILE, fallback_to_soft=False)
 
 
 @contextmanager
 def no_server(home: Path) -> Iterator[None]:
-    """Keep every other `shardlift serve` away from the home meanwhile. Raises BusyError if one serves it already."""
+    """Lock the state directory against other servers. Raises BusyError if a server is already using it."""
     from filelock import Timeout  # noqa: PLC0415 - as above
 
     lock = file_lock(home / "serve.lock")
@@ -173,7 +175,7 @@ def _holder(home: Path) -> str:
 
 
 def write_file(path: Path, text: str) -> None:
-    """Replace the file in one step. Only Shardlift's user can open it, and it survives a power failure."""
+    """Write a file atomically and durably, with access restricted to the current user."""
     new = path.with_name(f"{path.name}.new")
     new.unlink(missing_ok=True)
     with os.fdopen(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_EXCL, PRIVATE_FILE), "w", encoding="utf-8") as sink:
@@ -184,7 +186,7 @@ def write_file(path: Path, text: str) -> None:
 
 
 def rename(old: Path, new: Path) -> None:
-    """Rename the file in one step that survives a power failure. A file with the new name is replaced."""
+    """Rename a file atomically, replacing any existing target, and sync the directory to disk."""
     old.replace(new)
     folder = os.open(new.parent, os.O_RDONLY)
     try:
@@ -194,7 +196,7 @@ def rename(old: Path, new: Path) -> None:
 
 
 def open_folder(path: Path, mode: int = PASSAGE) -> None:
-    """Create the folder and its missing parents with this mode. The umask does not matter."""
+    """Create a directory and any missing parents with the given mode, regardless of the umask."""
     for folder in (*reversed(path.parents), path):
         if not folder.exists():
             folder.mkdir(exist_ok=True)
@@ -203,9 +205,9 @@ def open_folder(path: Path, mode: int = PASSAGE) -> None:
 
 @contextmanager
 def as_owner(home: Path) -> Iterator[None]:
-    """Give root the rights of the home's owner in this block, because that user could put a link under any name there.
+    """Temporarily drop root privileges to those of the state directory's owner.
 
-    For everybody else, and in a home of root, nothing changes.
+    The owner could replace any file there with a link. Does nothing unless root is using another user's directory.
     """
     owner = _other_owner(home)
     if owner is None:
@@ -224,17 +226,17 @@ def as_owner(home: Path) -> Iterator[None]:
 
 
 def _become_owner(home: Path) -> None:
-    """Give up the rights of root for good, if another user owns the home. Then all new files belong to that user."""
+    """Permanently switch from root to the owner of the state directory, so that new files belong to that user."""
     owner = _other_owner(home)
     if owner is None:
         return
     try:
         user = pwd.getpwuid(owner.st_uid)
-    except KeyError:  # a user id without a name
+    except KeyError:  # a user ID without a name
         os.setgroups([owner.st_gid])
     else:
         os.initgroups(user.pw_name, owner.st_gid)
-        os.environ["HOME"] = user.pw_dir  # with the user's own SSH configuration
+        os.environ["HOME"] = user.pw_dir  # so that the user's own SSH configuration applies
     os.setgid(owner.st_gid)
     os.setuid(owner.st_uid)
 
@@ -245,9 +247,9 @@ def _other_owner(home: Path) -> os.stat_result | None:
 
 
 def prepare_home(home: Path) -> None:
-    """Create the home, or correct the modes of an existing one. Raises UsageError if Shardlift cannot use it.
+    """Create the state directory or fix its permissions. Raises UsageError if it is unusable.
 
-    If root uses the home of another user, such as that of the service, this process continues as that user.
+    If root uses the directory of another user, such as the service user, the process continues as that user.
     """
     _become_owner(home)
     wanted = PASSAGE if os.geteuid() == 0 else PRIVATE
@@ -267,7 +269,7 @@ def prepare_home(home: Path) -> None:
 
 
 def unusable_home(home: Path, error: OSError) -> UsageError:
-    """Return the error for a home that the machine does not let Shardlift use."""
+    """Convert an OSError from accessing the state directory to a UsageError with a remedy."""
     return UsageError(
         f"Shardlift cannot use SHARDLIFT_HOME {home}: {error.strerror or error}",
         field="SHARDLIFT_HOME",
@@ -277,23 +279,25 @@ def unusable_home(home: Path, error: OSError) -> UsageError:
 
 
 def traces(home: Path, *, of_project: bool) -> tuple[str, ...]:
-    """Return what shows that this home had a database; with `of_project`, that the database had a project.
+    """List the files that show that a database existed here or, with `of_project`, that it had a project.
 
-    Call it before you look at the database. Otherwise a home that another process is making looks like a lost one.
+    Call this before inspecting the database. Otherwise a state directory that another process is still initializing
+    appears to have lost its database.
     """
     patterns = _AFTER_PROJECT if of_project else _AFTER_START
     return tuple(sorted({path.relative_to(home).parts[0] for pattern in patterns for path in home.glob(pattern)}))
 
 
 def retire_database(database: Path, now: datetime) -> None:
-    """Rename a database whose content is in PostgreSQL now, so that nobody uses it by accident."""
+    """Rename a database that was copied to PostgreSQL, so that it is not used by accident."""
     rename(database, database.with_name(f"{_COPIED}{now:%Y%m%d-%H%M%S}"))
 
 
 def lost_database(database: Path, found: tuple[str, ...], *, shared: bool = False) -> UsageError:
-    """Return the error for a home without its database, although `found` shows that it had one.
+    """Build the error for a previously used state directory whose database is missing or empty.
 
-    `shared`: its database is in PostgreSQL, and has no project.
+    `found`: the files that show earlier use.
+    `shared`: the database is in PostgreSQL and has no project.
     """
     home = database.parent
     anew = f"to start over without the old clusters, move the old state directory: mv {home} {home}.old"
@@ -315,7 +319,7 @@ def lost_database(database: Path, found: tuple[str, ...], *, shared: bool = Fals
 
 
 def refused_by_machine(error: Exception) -> ShardliftError | None:
-    """Return the error to show for a full disk, a missing permission and the like; None for any other error."""
+    """Return a user-facing error for an OS failure such as a full disk or denied permission, otherwise None."""
     if not isinstance(error, OSError) or error.errno not in _REFUSALS:
         return None
     where = f"{error.filename}: " if error.filename else ""
@@ -329,10 +333,12 @@ def _require_writable(home: Path) -> None:
 
 
 def _close_all(home: Path, wanted: int) -> None:
-    """Correct the modes of an older version. Each folder comes after its files, so we need not look into a closed one.
+    """Tighten the file and directory permissions that an older version left too open.
 
-    This relies on names that only we can change. So it leaves out the folder of a cluster's snapshots, which belongs to
-    the engines' user: a link there could lead to any file of the machine.
+    Each directory is restricted after its files, so one that is already restricted need not be scanned.
+
+    This is safe only for paths that no other user can change. Snapshot directories are therefore skipped: they belong
+    to the engines' user, and a link there could point to any file on the machine.
     """
     for node in home.glob("nodes/*/*"):
         if _is_open(node, _NODE):
@@ -349,7 +355,7 @@ def _close_all(home: Path, wanted: int) -> None:
 
 
 def _is_ours_alone(home: Path) -> bool:
-    """Return whether the folder is a home and nothing else. Other users may need to list a folder such as /srv."""
+    """Return whether only Shardlift uses the directory. Other users may need to list a shared one such as /srv."""
     names = {path.name for path in home.iterdir()}
     shared = home.stat().st_mode & stat.S_ISVTX
     return not shared and "shardlift.db" in names and all(any(fnmatch(name, ours) for ours in _NAMES) for name in names)
@@ -364,16 +370,16 @@ def _close(folder: Path, most: int) -> None:
 
 
 def _restrict(path: Path, most: int) -> None:
-    """Remove the rights that `most` does not have, if `_is_open`."""
+    """Remove group and other permissions that exceed the given mode, if `_is_open` is true for the path."""
     if _is_open(path, most):
-        with suppress(FileNotFoundError):  # another process may remove it meanwhile
+        with suppress(FileNotFoundError):  # another process may remove it concurrently
             path.chmod(stat.S_IMODE(path.stat().st_mode) & (most | 0o700))
 
 
 def _is_open(path: Path, most: int) -> bool:
-    """Return whether the file or folder is ours and gives other users more rights than `most`.
+    """Return whether we own the path and it grants other users more permissions than the given mode.
 
-    A link is not ours, nor is a file with a second name: an archive can be one file with the user's own copy.
+    Symlinks and hard-linked files are excluded, because an archive can be a hard link to the user's own copy.
     """
     try:
         found = path.lstat()

@@ -1,4 +1,4 @@
-"""The manual of this version, which a wheel contains."""
+"""Access to the user manual that is bundled in the wheel."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from shardlift.errors import NotFoundError
 _PACKAGE = Path(__file__).parents[1]
 _DIRECTORY = _PACKAGE / "docs" if (_PACKAGE / "docs").is_dir() else _PACKAGE.parents[1] / "docs"  # in a checkout
 _HEADING = re.compile(r"(#+) (.+)")
-_COMMENT = re.compile(r"^<!-- .* -->\n*", re.MULTILINE)  # they mark the generated lists
+_COMMENT = re.compile(r"^<!-- .* -->\n*", re.MULTILINE)  # markers around generated lists
 
 
 def remove_comments(text: str) -> str:
@@ -19,14 +19,17 @@ def remove_comments(text: str) -> str:
 
 
 def pages() -> dict[str, str]:
-    """Return the text of each page by its name, such as `rules/disk_room`."""
+    """Return the text of every manual page, keyed by a name such as `rules/disk_room`."""
     files = {str(path.relative_to(_DIRECTORY).with_suffix("")): path for path in _DIRECTORY.rglob("*.md")}
     files.setdefault("changelog", _DIRECTORY.parent / "CHANGELOG.md")
     return {name: path.read_text("utf-8") for name, path in sorted(files.items())}
 
 
 def find(known: dict[str, str], page: str) -> str:
-    """Return a page, or its section behind `#`. Raises NotFoundError. `page` may be a path, such as `docs/hosts.md`."""
+    """Return a manual page, or only the section named after `#`. Raises NotFoundError.
+
+    `page` may also be a path, such as `docs/hosts.md`.
+    """
     path, mark, section = page.partition("#")
     name = path.removeprefix("../").removeprefix("docs/").removesuffix(".md").replace("CHANGELOG", "changelog")
     aliases = tomllib.loads((_DIRECTORY / "aliases.toml").read_text("utf-8"))
@@ -49,7 +52,7 @@ def find(known: dict[str, str], page: str) -> str:
 
 
 def headings(text: str) -> list[tuple[int, int, str]]:
-    """Return line, level and title of each heading. Comments in examples of code are none."""
+    """Return the line number, level and title of each Markdown heading, ignoring code blocks."""
     found, code = [], False
     for number, line in enumerate(text.splitlines()):
         code ^= line.lstrip().startswith("```")
@@ -60,5 +63,5 @@ def headings(text: str) -> list[tuple[int, int, str]]:
 
 
 def anchor(title: str) -> str:
-    """Return the name of a section in links, as GitHub and GitLab form it."""
+    """Convert a heading to its link anchor, as GitHub and GitLab do."""
     return re.sub(r"[^\w\- ]", "", title.lower()).replace(" ", "-")

@@ -1,4 +1,4 @@
-"""Reads text and secrets as editors and programs save them: with a byte order mark, as UTF-16, or in Latin-1."""
+"""Readers for text and secret files that handle byte order marks, UTF-16 and Latin-1 comments."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from shardlift.errors import UsageError
 TEXT_MAX_BYTES = 1 << 20
 _MARKS = {
     codecs.BOM_UTF8: "utf-8-sig",
-    codecs.BOM_UTF32_LE: "utf-32",  # before UTF-16, whose mark it begins with
+    codecs.BOM_UTF32_LE: "utf-32",  # must precede UTF-16, whose mark is a prefix of this one
     codecs.BOM_UTF32_BE: "utf-32",
     codecs.BOM_UTF16_LE: "utf-16",
     codecs.BOM_UTF16_BE: "utf-16",
@@ -20,9 +20,9 @@ _MARKS = {
 
 
 def text_of(content: bytes, comment: str | None = None) -> str:
-    """Return the text of a file without its byte order mark. Raises ValueError that names the first unreadable line.
+    """Decode file content and strip its byte order mark. Raises ValueError with the first unreadable line.
 
-    `comment` begins a comment of this format. Comments may be in any encoding that contains ASCII.
+    `comment` is the format's comment marker. Comments may be in any ASCII-compatible encoding.
     """
     for mark, encoding in _MARKS.items():
         if content.startswith(mark):
@@ -35,7 +35,7 @@ def text_of(content: bytes, comment: str | None = None) -> str:
 
 
 def toml_of(content: bytes) -> dict[str, Any]:
-    """Return the table of a TOML file. Raises ValueError."""
+    """Parse the content of a TOML file. Raises ValueError if it is invalid."""
     import tomllib  # noqa: PLC0415 - slow to import, and rarely needed
 
     try:
@@ -45,7 +45,7 @@ def toml_of(content: bytes) -> dict[str, Any]:
 
 
 def secret_of(content: bytes, file: str, field: str) -> str:
-    """Return the one line that a file with a secret has. Raises UsageError that never contains a part of it."""
+    """Return the single line of a secret file. Raises UsageError, which never includes any of the secret."""
     try:
         lines = [line.strip() for line in text_of(content).splitlines() if line.strip()]
     except ValueError as error:
@@ -59,7 +59,7 @@ def secret_of(content: bytes, file: str, field: str) -> str:
 
 
 def content_of(file: str | Path, field: str, size_max: int = TEXT_MAX_BYTES) -> bytes:
-    """Return what a file has, or standard input for `-`. Raises UsageError if it cannot be read, or is too large."""
+    """Read a file, or standard input for `-`. Raises UsageError if it is unreadable or too large."""
     try:
         if str(file) == "-":
             content = sys.stdin.buffer.read(size_max + 1)
@@ -94,6 +94,6 @@ def _line(number: int, line: bytes, comment: str | None) -> str:
         return line.decode()
     except UnicodeDecodeError:
         text, sign, said = line.partition(comment.encode()) if comment else (line, b"", b"")
-        if sign and text.isascii() and text.count(b'"') % 2 == 0:  # else the sign may be a part of a value
+        if sign and text.isascii() and text.count(b'"') % 2 == 0:  # otherwise the marker may be inside a value
             return (text + sign).decode() + said.decode("latin-1")
         raise ValueError(f"line {number} is not UTF-8") from None

@@ -1,4 +1,4 @@
-"""The settings, from `SHARDLIFT_*` environment variables. docs/settings.md lists them, and a test compares it."""
+"""Settings from `SHARDLIFT_*` environment variables. A test keeps docs/settings.md in sync with them."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ from shardlift.model.values import listed, spelled
 from shardlift.model.values.numbers import duration, rate, size, whole_days
 from shardlift.model.values.paths import expanded
 
-# Settings that had another name. The old variables still work, with a warning.
+# Renamed settings. The old variables still work, with a warning.
 OLD_NAMES = {
     "SHARDLIFT_LEASE_S": "cluster_lease_s",
     "SHARDLIFT_LEASE_RENEW_S": "cluster_lease_renew_s",
     "SHARDLIFT_LEASE_TIMEOUT_S": "retention_lease_timeout_s",
 }
 
-# Variables that are no settings: for the command line, for programs that Shardlift runs, and for its tests.
+# Variables that are not settings. They are for the CLI, for scripts that Shardlift runs, and for tests.
 _OTHER_NAMES = frozenset(
     f"SHARDLIFT_{name}"
     for name in (
@@ -38,7 +38,7 @@ _OTHER_NAMES = frozenset(
 )
 
 
-# How a text becomes a value, by the end of the setting's name: the unit of a number without one.
+# Value parsers, by the suffix of the setting's name. The suffix gives the default unit.
 _UNITS: Mapping[str, Callable[[str], object]] = {
     "_per_s": rate,
     "_s": duration,
@@ -59,12 +59,12 @@ _RECEIVERS = {
     "page_url": (("http", "https"), "https://shardlift.example.com"),
     "smtp_url": (("smtp", "smtps"), "smtps://user:password@mail.example.com"),
 }
-# Errors do not show these values, because they can have passwords.
+# Errors omit these values, because they can contain passwords.
 _SECRET_URLS = _RECEIVERS.keys() - {"audit_syslog"}
 
 
 class Settings(BaseSettings):
-    """All settings with their defaults. Each time limit is in seconds and applies to one sub-step of one node."""
+    """All settings and their defaults. Timeouts are in seconds and apply to one sub-step of one node."""
 
     model_config = SettingsConfigDict(env_prefix="SHARDLIFT_", frozen=True, extra="ignore", env_ignore_empty=True)
 
@@ -280,7 +280,7 @@ class Settings(BaseSettings):
     @field_validator("*", mode="before")
     @classmethod
     def _read(cls, value: object, info: ValidationInfo) -> object:
-        """Read a text as people write it: with units, and with `~` in paths."""
+        """Parse a string setting, converting units and expanding `~` in paths."""
         read = next((read for end, read in _UNITS.items() if str(info.field_name).endswith(end)), None)
         return read(value) if read is not None and isinstance(value, str) and value else value
 
@@ -310,7 +310,7 @@ class Settings(BaseSettings):
         try:
             to = urlsplit(value)
             usable = to.scheme in schemes and (to.path if to.scheme == "unix" else to.hostname and to.port != 0)
-        except ValueError:  # the port is no number
+        except ValueError:  # the port is not a number
             usable = False
         if value and not usable:
             if info.field_name in _SECRET_URLS:
@@ -319,7 +319,7 @@ class Settings(BaseSettings):
         return value
 
     def names_in(self, field: str) -> frozenset[str]:
-        """Return the names in a setting that separates them by commas."""
+        """Return the names in a comma-separated setting."""
         return frozenset(listed(getattr(self, field)))
 
     @property
@@ -362,7 +362,7 @@ def _variable(field: object) -> str:
 
 
 def warn_of_unknown(names: Iterable[str]) -> None:
-    """Write one warning for each variable that looks like a setting and is none. Others do not count."""
+    """Print a warning for each unrecognized `SHARDLIFT_*` variable."""
     known = {_variable(field) for field in Settings.model_fields}
     for name in sorted({name.upper() for name in names} - known - _OTHER_NAMES - OLD_NAMES.keys()):
         if name.startswith("SHARDLIFT_"):
@@ -384,9 +384,10 @@ def _of_service() -> Mapping[str, str]:
 
 
 def load_settings(**overrides: object) -> Settings:
-    """Read the environment; `overrides` win. Raises UsageError that names the variable and its value.
+    """Load the settings from the environment, with `overrides` taking precedence.
 
-    In the home of the service, the settings of the service apply too.
+    The service's settings file also applies when the service's state directory is used. Raises UsageError with the name
+    and value of an invalid variable.
     """
     of_service = "home" not in overrides and Path(os.environ.get("SHARDLIFT_HOME") or default_home()) == SYSTEM_HOME
     in_file = _of_service() if of_service and SYSTEM_SETTINGS.exists() else {}

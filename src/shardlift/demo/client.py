@@ -1,4 +1,4 @@
-"""A cluster client as applications have it: if a node does not answer, it asks the next one."""
+"""A cluster client that fails over to the next node, like a typical application client."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _PAUSE_MAX_S = 1.0
 
 @dataclass(frozen=True, slots=True)
 class Call:
-    """One HTTP request, without its node. Retries use `again_path` instead of `path`."""
+    """An HTTP request that can be sent to any node. Retries use `again_path` instead of `path`."""
 
     method: str
     path: str
@@ -33,9 +33,11 @@ class Call:
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """The result of a call. `status` 0: no answer. `errors`: one line per failed attempt, oldest first.
+    """The result of an HTTP request, including its retries.
 
-    `unsent`: the node of the first attempt refused the connection, so no part of the call reached the cluster.
+    `status`: 0 if there was no response.
+    `errors`: one line per failed attempt, oldest first.
+    `unsent`: the first attempt's connection was refused, so none of it reached the cluster.
     """
 
     status: int
@@ -49,7 +51,6 @@ class Outcome:
 
     @property
     def at_once(self) -> bool:
-        """Whether the first attempt succeeded."""
         return self.ok and not self.errors
 
     def __str__(self) -> str:
@@ -57,11 +58,11 @@ class Outcome:
 
 
 class ClusterClient:
-    """Calls a cluster through any node that answers.
+    """An HTTP client that sends each request to any responsive node of a cluster.
 
-    An attempt fails if the connection breaks, on a timeout, 429 or 5xx, or if `good` refuses the answer. The next
-    attempt goes to the next node. After each round there is a growing pause. `deadline_s` limits the whole call.
-    `login` (user and password) and `tls` are for secured clusters.
+    An attempt fails on a broken connection, a timeout, a 429 or 5xx status, or a response that `good` rejects. The next
+    attempt goes to the next node, with a growing delay after each round. `deadline_s` limits the total time. `login`
+    (username and password) and `tls` are for secured clusters.
     """
 
     def __init__(
@@ -82,7 +83,7 @@ class ClusterClient:
         self._login = login and {"Authorization": "Basic " + base64.b64encode(":".join(login).encode()).decode()}
 
     async def __aenter__(self) -> Self:
-        # Not httpx: it looks at each open connection for each call, and so takes a whole core after a stall.
+        # Not httpx: it scans every open connection on each request, which uses a whole core after a stall.
         self._http = aiohttp.ClientSession(
             connector=aiohttp.TCPConnector(limit=200, ssl=self._tls),
             timeout=self._timeout,
@@ -95,7 +96,7 @@ class ClusterClient:
         await self._http.close()
 
     async def call(self, call: Call, *, good: Callable[[Any], bool] | None = None) -> Outcome:
-        """Send the call until the deadline, and to each node at least once. The outcome has all failures."""
+        """Send a request, retrying until the deadline and on each node at least once. The result lists all errors."""
         errors: list[str] = []
         unsent = False
         pause_s = _PAUSE_S
@@ -117,7 +118,7 @@ class ClusterClient:
         raise AssertionError("the loop above always returns")
 
     async def ask(self, url: str, call: Call, *, again: bool = False) -> Outcome:
-        """Send the call to this node only, once. `again`: this is a retry."""
+        """Send a request once to the given node. `again` marks it as a retry."""
         path = call.again_path if again and call.again_path is not None else call.path
         headers = {"Content-Type": call.content_type} if call.body is not None else {}
         try:
@@ -132,7 +133,7 @@ class ClusterClient:
 
 
 async def _once(request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType) -> aiohttp.ClientResponse:
-    """After these two errors, aiohttp would repeat the request in silence, and hide what the client must count."""
+    """Prevent aiohttp from silently retrying after a dropped connection, so that the failure is counted."""
     try:
         return await send(request)
     except (aiohttp.ClientOSError, aiohttp.ServerDisconnectedError) as error:
@@ -142,9 +143,9 @@ async def _once(request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType)
 
 
 def _worth_another_try(status: int, call: Call) -> bool:
-    """Whether a retry may help: after no answer, overload or a server error.
+    """Return whether a retry may help: after no response, an overload or a server error.
 
-    A conflict over an id that only this call uses is retried too. If a primary stops during a create, the engine sends
-    the create to the next primary, which may already have the document. The retry by `again_path` then succeeds.
+    A conflict on an ID that only this request uses is also retried. If a primary stops during a create, the engine
+    resends it to the next primary, which may already have the document. The retry with `again_path` then succeeds.
     """
     return status == 0 or status in _RETRIED_STATUS or (status == HTTPStatus.CONFLICT and call.again_path is not None)

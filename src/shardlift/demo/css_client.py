@@ -1,4 +1,4 @@
-"""A small client of the CSS API. It signs with AK and SK, as other people's automation does."""
+"""A minimal CSS API client that signs requests with an access key and secret key, like third-party tools."""
 
 from __future__ import annotations
 
@@ -18,17 +18,17 @@ from shardlift.server.auth.signing import sign
 from shardlift.text.readable import duration
 
 _TIMEOUT_S = 120.0
-_POLL_S = 0.5  # the API has no other way to learn of progress
+_POLL_S = 0.5  # the API reports progress only through polling
 
 
 class CssError(ShardliftError):
-    """The API answered with an error. The message has its status and text."""
+    """The CSS API returned an error. The message includes its status and text."""
 
     code = "css"
 
 
 class CssClient:
-    """The upgrade calls for one project. Every method raises CssError if a call fails."""
+    """A client for the upgrade API of one project. Every method raises CssError if a request fails."""
 
     def __init__(
         self,
@@ -38,9 +38,11 @@ class CssClient:
         transport: httpx.AsyncBaseTransport | None = None,
         verify: ssl.SSLContext | bool = True,
     ) -> None:
-        """`url` overrides that of the credentials. `transport`: for tests without a network.
+        """Create a client.
 
-        `verify`: the trusted certificate authorities for https, by default those of the system.
+        `url`: overrides the URL in the credentials.
+        `transport`: for tests without a network.
+        `verify`: the trusted CAs for HTTPS; defaults to the system CAs.
         """
         self._credentials = credentials
         self._base = f"{(url or credentials.url).rstrip('/')}/v1.0/{credentials.project_id}/clusters/"
@@ -53,7 +55,7 @@ class CssClient:
         await self._http.aclose()
 
     async def upgrade(self, cluster_id: str, image_id: str) -> str:
-        """Start the upgrade of all nodes, and return its upgrade type: the one that offers the image."""
+        """Start upgrading all nodes, and return the upgrade type under which the image is offered."""
         for upgrade_type in ("same", "cross", "cross-engine"):
             offered = await self._call("GET", f"{cluster_id}/target/{upgrade_type}/images")
             if any(image["id"] == image_id for image in offered["imageInfoList"]):
@@ -69,7 +71,7 @@ class CssClient:
         raise CssError(f"no upgrade type offers image {image_id} for cluster {cluster_id}")
 
     async def follow(self, cluster_id: str, say: Callable[[str], None], *, timeout_s: float) -> str:
-        """Say what happens now, and how long each node took, until the newest upgrade has ended. Returns its status."""
+        """Report progress and per-node durations until the latest upgrade ends, then return its status."""
         since_s = time.monotonic()
         end_s, said = since_s + timeout_s, set[str]()
         while time.monotonic() < end_s:

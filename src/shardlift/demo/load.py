@@ -1,4 +1,4 @@
-"""Writes the documents of the demo. They are the same in each run, so that each run moves the same bytes."""
+"""Sample documents for the demo. They are deterministic, so that every run moves the same data."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ async def create_indices(client: ClusterClient) -> None:
 
 
 async def load(client: ClusterClient, image: Image, documents: int) -> None:
-    """Spread so many documents over the indices, and flush. Raises EngineError if one is refused."""
+    """Index the given number of documents across the indices, then flush. Raises EngineError on rejection."""
     for index, body in _pages(documents):
         await write(client, image, index, body)
     for what in ("_refresh", "_flush"):
@@ -43,7 +43,7 @@ async def load(client: ClusterClient, image: Image, documents: int) -> None:
 
 
 async def write(client: ClusterClient, image: Image, index: str, body: bytes) -> None:
-    """Write documents in one `_bulk` request. Raises EngineError if one is refused."""
+    """Write documents in one `_bulk` request. Raises EngineError if any is rejected."""
     # 6.x requires a type in the path. 8.x and OpenSearch 2 refuse it.
     typed = "/_doc" if image.engine is EngineKind.ELASTICSEARCH and image.version.major < 7 else ""  # noqa: PLR2004
     call = Call("POST", f"/{index}{typed}/_bulk", body, content_type="application/x-ndjson")
@@ -54,7 +54,7 @@ async def write(client: ClusterClient, image: Image, index: str, body: bytes) ->
 
 
 async def must(client: ClusterClient, call: Call, what: str, *, good: Callable[[Any], bool] | None = None) -> Any:
-    """Return the body of the answer. If the call fails, raises EngineError with `what` before the reason."""
+    """Send a request and return the response body. On failure, raises EngineError prefixed with `what`."""
     outcome = await client.call(call, good=good)
     if not outcome.ok:
         raise EngineError(f"{what}: {outcome}")
@@ -62,7 +62,7 @@ async def must(client: ClusterClient, call: Call, what: str, *, good: Callable[[
 
 
 def share(documents: int, index: str) -> int:
-    """Return how many of the documents this index gets."""
+    """Return how many of the sample documents are assigned to the index."""
     position = INDICES.index(index)
     return documents // len(INDICES) + (1 if position < documents % len(INDICES) else 0)
 

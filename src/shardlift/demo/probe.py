@@ -1,7 +1,7 @@
-"""Writes to a cluster and searches in it at fixed rates, and remembers every acknowledged write.
+"""A load generator that writes and searches at fixed rates and records every acknowledged write.
 
-Calls start at their time, even if earlier ones still wait for an answer. Their latency counts from that time. So all
-calls during a stall show it, not only the first one.
+Requests start on schedule even if earlier ones are still pending, and latency is measured from the scheduled time. A
+stall therefore shows in every request that it affects, not only in the first.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ _WARM = 40
 
 @dataclass(frozen=True, slots=True)
 class Rates:
-    """Calls per second. The defaults leave room for the engines on two cores."""
+    """Request rates per second. The defaults leave enough CPU for the engines on two cores."""
 
     writes: float = 20.0
     searches: float = 5.0
@@ -31,10 +31,10 @@ class Rates:
 
 @dataclass(slots=True)
 class Tally:
-    """The results of all writes, or of all searches.
+    """Statistics for one request type: writes or searches.
 
-    `met_down`: the node of the first attempt refused the connection, as each node does during its upgrade.
-    `first_try_failed`: the first attempt failed in another way, for example because the connection broke.
+    `met_down`: first attempts whose connection was refused, as happens while a node is upgraded.
+    `first_try_failed`: first attempts that failed for another reason, such as a broken connection.
     """
 
     sent: int = 0
@@ -49,7 +49,7 @@ class Tally:
     _last_good_at: float | None = None
 
     def begin(self, now: float) -> None:
-        """Start the first gap."""
+        """Start measuring the time until the first successful request."""
         self._last_good_at = now
 
     def note(self, outcome: Outcome, due: float, now: float) -> None:
@@ -74,14 +74,14 @@ class Tally:
         self._last_good_at = now
 
     def latency_s(self, quantile: float) -> float:
-        """Return a quantile of the latency: 0.5 is the median. Returns 0.0 without any answer."""
+        """Return a latency quantile (0.5 is the median), or 0.0 if no request succeeded."""
         ordered = sorted(self.latencies_s)
         return ordered[min(int(quantile * len(ordered)), len(ordered) - 1)] if ordered else 0.0
 
 
 @dataclass(frozen=True, slots=True)
 class Written:
-    """One document of the probe. It contains `number`, by which it is recognized."""
+    """A document written by the probe. `number` is used to verify its content."""
 
     index: str
     id: str
@@ -89,10 +89,10 @@ class Written:
 
 
 class Probe:
-    """Writes and searches at fixed rates, until the `stop` event of `run` is set.
+    """A client that writes and searches at fixed rates until it is stopped.
 
-    Each write has its own id. The first attempt creates the document. It may succeed although its answer is lost, so
-    retries put the same content under the same id. Only a successful answer makes a write acknowledged.
+    Each write has a unique ID. The first attempt creates the document, and may succeed even if its response is lost, so
+    retries put the same content under the same ID. A write counts as acknowledged only after a successful response.
     """
 
     def __init__(self, client: ClusterClient, indices: Sequence[str], rates: Rates | None = None) -> None:
@@ -102,13 +102,13 @@ class Probe:
         self.acknowledged: list[Written] = []
         self.doubtful: list[Written] = []
         self.warm = asyncio.Event()
-        """Set after the first acknowledged writes. Gaps before that mean nothing."""
+        """Set once the warm-up writes are acknowledged. Earlier gaps are not meaningful."""
         self._client = client
         self._indices = tuple(indices)
         self._rates = rates or Rates()
 
     async def run(self, stop: asyncio.Event) -> None:
-        """Run until `stop` is set and all calls have ended."""
+        """Run until `stop` is set and all pending requests have finished."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self._at_rate(self._rates.writes, self.writes, self._write, stop))
             group.create_task(self._at_rate(self._rates.searches, self.searches, self._search, stop))
@@ -162,7 +162,7 @@ class Probe:
 
 
 def _complete(answer: Any) -> bool:
-    """Whether all shards answered. Otherwise the search may miss documents."""
+    """Return whether all shards responded to the search. Otherwise documents may be missing."""
     shards = answer.get("_shards", {}) if isinstance(answer, dict) else {}
     return bool(shards.get("total")) and shards.get("failed") == 0 and not answer.get("timed_out")
 
@@ -176,4 +176,4 @@ async def _until(due: float, stop: asyncio.Event) -> None:
         except TimeoutError:
             return
     else:
-        await asyncio.sleep(0)  # the call is late, but let others process their answers
+        await asyncio.sleep(0)  # behind schedule, but let other tasks process their responses

@@ -1,4 +1,4 @@
-"""The result of the demo: its figures, and any problems."""
+"""The demo's final report, with its measurements and any problems."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from shardlift.text.readable import duration
 
 @dataclass(frozen=True, slots=True)
 class Report:
-    """One upgrade under load."""
+    """The results of one upgrade under load."""
 
     source: str
     target: Image
@@ -22,7 +22,7 @@ class Report:
 
     @property
     def problems(self) -> tuple[str, ...]:
-        """Return one line for each problem, none after a good run."""
+        """One line per problem; empty after a successful run."""
         found = []
         if self.status != "SUCCESS":
             found.append(f"the task ended as {self.status}: {self.task.fail_message}")
@@ -35,7 +35,7 @@ class Report:
 
     @property
     def sentence(self) -> str:
-        """Return the result for a person."""
+        """A one-sentence summary of the result."""
         if self.problems:
             return f"The upgrade has problems: {'; '.join(self.problems)}."
         results = self.results
@@ -46,7 +46,7 @@ class Report:
         )
 
     def figures(self) -> list[tuple[str, str, object]]:
-        """Return (JSON name, label, value), in the order of the table."""
+        """Return a (JSON name, label, value) tuple for each metric, in display order."""
         boots = boots_s(self.task)
         return [
             ("from", "from", self.source),
@@ -62,7 +62,7 @@ class Report:
 
 
 def boots_s(task: Task) -> float:
-    """Return the sum of all boot times, each from the start of the process to its first HTTP answer."""
+    """Return the total boot time in seconds, measured for each node from process start to first HTTP response."""
     return sum(
         (row.end - row.begin).total_seconds()
         for row in task.steps
@@ -110,7 +110,7 @@ def _client_figures(results: Probed[str]) -> list[tuple[str, str, object]]:
 
 
 def failing_step(task: Task) -> list[str]:
-    """Return lines about each failed sub-step and its evidence."""
+    """Return lines that describe each failed sub-step and its evidence."""
     lines = []
     for row in task.steps:
         if row.status is StepStatus.FAILED:

@@ -1,4 +1,4 @@
-"""The demo from beginning to end."""
+"""The entry point of the demo."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ __all__ = ["DemoOptions", "ended_in_order", "run_demo", "upgraded"]
 T = TypeVar("T")
 
 _UPGRADE_TIMEOUT_S = 3600.0
-# These engines live for a minute or two. Optimizing their code and touching their whole heap would take much of that.
+# These engines run for only a minute or two. JIT optimization and heap pre-touching would take much of that time.
 QUICK_BOOT = "-XX:TieredStopAtLevel=1 -XX:-AlwaysPreTouch"
 TERMINATED = 143
 
@@ -37,10 +37,10 @@ TERMINATED = 143
 def run_demo(options: DemoOptions, remark: Callable[[str, str], None], *, as_json: bool) -> int:
     """Run the demo and show its result. Returns 0 if no document was lost and every node runs the target, else 1.
 
-    `remark`: prints a text behind its time.
+    `remark`: prints a message with a timestamp prefix.
     """
     begin = time.monotonic()
-    os.environ.setdefault("SHARDLIFT_JVM_OPTIONS", QUICK_BOOT)  # also for the server of the demo
+    os.environ.setdefault("SHARDLIFT_JVM_OPTIONS", QUICK_BOOT)  # the demo's server inherits this too
 
     def say(text: str) -> None:
         remark(text, f"[{time.monotonic() - begin:6.1f} s] ")

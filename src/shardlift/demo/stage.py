@@ -1,4 +1,4 @@
-"""Creates a home, a cluster and its documents for one run, and always removes them afterwards."""
+"""Setup and teardown of the demo's state directory, cluster and documents."""
 
 from __future__ import annotations
 
@@ -40,9 +40,10 @@ _WARM_S = 60.0
 
 @dataclass(frozen=True, slots=True)
 class DemoOptions:
-    """`keep`: do not remove the cluster and the home afterwards.
+    """Options for a demo run.
 
-    `zones`: the nodes get them in turn. With several zones, no zone has two copies of a shard.
+    `keep`: leave the cluster and the state directory in place afterwards.
+    `zones`: assigned to nodes round-robin. With several zones, no zone holds two copies of a shard.
     """
 
     source: str = "opensearch:2.19.4"
@@ -56,7 +57,7 @@ class DemoOptions:
 
 @dataclass(frozen=True, slots=True)
 class Stage:
-    """A green cluster with its documents, and the credentials for it."""
+    """A green cluster loaded with sample documents, and its credentials."""
 
     settings: Settings
     service: Service
@@ -72,7 +73,7 @@ class Stage:
 
 @dataclass(frozen=True, slots=True)
 class Probed(Generic[T]):
-    """The result and duration of `act`, and the results of the client during it."""
+    """The result and duration of an action run under load, with the client's measurements."""
 
     result: T
     wall_s: float
@@ -85,7 +86,7 @@ class Probed(Generic[T]):
 
 @asynccontextmanager
 async def staged(options: DemoOptions, say: Say) -> AsyncIterator[Stage]:
-    """Create home, cluster and documents, and remove them at the end. Raises ShardliftError."""
+    """Create a state directory and a cluster with sample data, and remove them on exit. Raises ShardliftError."""
     home = _new_home()
     try:
         settings = load_settings(home=home)
@@ -116,7 +117,7 @@ def _new_home() -> Path:
 
 
 def _pull(image: Image, store: ImageStore) -> None:
-    """Download and unpack the image, with a progress bar on stderr. Print nothing if it is there already."""
+    """Download and unpack the image with a progress bar on stderr, unless it is already present."""
     if store.is_pulled(image):
         return
     with Progress(console=Console(stderr=True)) as bar:
@@ -172,7 +173,7 @@ async def _cluster(
 
 
 async def _remove(service: Service, cluster: Cluster) -> None:
-    """Remove the cluster, also during an unfinished task, because its home is removed too."""
+    """Remove the cluster even if a task is unfinished, because its state directory is removed too."""
     try:
         await service.delete_cluster(cluster.id)
     except ShardliftError:
@@ -219,7 +220,6 @@ async def _warm(probe: Probe) -> None:
 
 
 async def versions(client: ClusterClient, cluster: Cluster) -> dict[str, str]:
-    """Ask each node for its version."""
     found: dict[str, str] = {}
     for node in cluster.nodes:
         outcome = await client.ask(node.url, Call("GET", "/_nodes/_local?filter_path=nodes.*.version"))

@@ -1,4 +1,4 @@
-"""Checks that every acknowledged document exists on every copy."""
+"""Verification that every acknowledged document exists on every shard copy."""
 
 from __future__ import annotations
 
@@ -16,9 +16,11 @@ _PAGE = 500
 
 @dataclass(frozen=True, slots=True)
 class Verified:
-    """`found`: how many of the `acknowledged` writes exist unchanged on every copy.
+    """The result of reading back the acknowledged writes.
 
-    `lost`: the ids of the others. `surplus`: how many documents of the run are duplicates.
+    `found`: the number that exist unchanged on every copy.
+    `lost`: the IDs of the others.
+    `surplus`: the number of duplicate documents from this run.
     """
 
     acknowledged: int
@@ -32,9 +34,9 @@ class Verified:
 
 
 async def verify_probe(client: ClusterClient, urls: Sequence[str], probe: Probe) -> Verified:
-    """Read all writes of the probe from each node. Each node prefers its own copies, so every copy is read.
+    """Read back the probe's writes from every node. Each node prefers its own copies, so every copy is read.
 
-    Raises EngineError if a node does not answer, because then it is unknown whether a document is lost.
+    Raises EngineError if a node does not respond, because data loss then cannot be ruled out.
     """
     indices = sorted({w.index for w in (*probe.acknowledged, *probe.doubtful)})
     for index in indices:
@@ -56,7 +58,7 @@ async def verify_probe(client: ClusterClient, urls: Sequence[str], probe: Probe)
 
 
 async def count(client: ClusterClient, index: str, query: Mapping[str, object]) -> int:
-    """Count the matching documents of an index. Raises EngineError if a shard does not answer."""
+    """Count the matching documents in an index. Raises EngineError if a shard does not respond."""
     call = Call("POST", f"/{index}/_count", json.dumps({"query": query}).encode())
     what = f"the documents of {index} could not be counted"
     counted = await must(client, call, what, good=lambda answer: answer["_shards"]["failed"] == 0)
@@ -64,7 +66,7 @@ async def count(client: ClusterClient, index: str, query: Mapping[str, object]) 
 
 
 async def _missing(client: ClusterClient, url: str, written: Sequence[Written], run_id: str) -> set[str]:
-    """Return the ids of documents that the node does not have, or has with other content."""
+    """Return the IDs of documents that are missing on the node or have different content."""
     missing: set[str] = set()
     for index, page in _pages(written):
         body = json.dumps({"ids": [one.id for one in page]}).encode()
@@ -80,7 +82,7 @@ async def _missing(client: ClusterClient, url: str, written: Sequence[Written], 
 
 
 def _pages(written: Sequence[Written]) -> Iterator[tuple[str, list[Written]]]:
-    """Yield pages of up to 500 documents of one index."""
+    """Yield batches of up to 500 documents, each from a single index."""
     for index in sorted({one.index for one in written}):
         group = [one for one in written if one.index == index]
         yield from ((index, group[first : first + _PAGE]) for first in range(0, len(group), _PAGE))

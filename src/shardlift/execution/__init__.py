@@ -1,1 +1,1 @@
-"""Carrying out a plan: the runner claims a cluster, and the executor walks through its plan step by step."""
+"""Plan execution: after the runner claims a cluster, the executor runs the plan step by step."""

@@ -23,10 +23,11 @@ _log = structlog.get_logger(__name__)
 async def remove_archived_settings(
     journal: Journal, engine: Engine, settings: ClusterSettings, *, task_id: str, expected: Collection[str]
 ) -> bool:
-    """Return whether there were archived settings, and they are gone now.
+    """Record and remove archived cluster settings. Returns whether any were removed.
 
-    Removes nothing unless all of them are known to be dropped, because the engine only accepts removing all at once.
-    `expected`: the cluster's settings before the upgrade. If one of them is archived now, the target has dropped it.
+    Removes nothing unless all of them are known to be dropped, because the engine can only remove them all together.
+
+    `expected`: the cluster's settings before the upgrade. If one is archived now, the target has dropped it.
     """
     if not settings.archived:
         return False

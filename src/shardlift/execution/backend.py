@@ -1,6 +1,6 @@
-"""Where engines, drivers, images and load balancers come from: real ones or simulated ones."""
+"""The interface that provides real or simulated engines, drivers, images and load balancers."""
 
-# ruff: noqa: ARG002  # the methods name their arguments for those that implement them
+# ruff: noqa: ARG002  # the unused arguments are for subclasses
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from shardlift.system.clock import Clock
 
 
 class Images(Protocol):
-    """An image catalogue. Simulated nodes run every image without its archive."""
+    """An image catalog. Simulated nodes can run any image without its archive."""
 
     def all(self) -> tuple[Image, ...]: ...
 
@@ -28,7 +28,7 @@ class Images(Protocol):
 
 
 class Backend(ABC):
-    """The outside world, as runner and service need it. The methods with a body fit real clusters."""
+    """Access to external systems for the runner and the service. The default methods suit real clusters."""
 
     catalogue: Images
 
@@ -45,15 +45,15 @@ class Backend(ABC):
         return self.driver(cluster.driver)
 
     def images(self) -> tuple[Image, ...]:
-        """Return all images, best first."""
+        """Return all images in order of preference."""
         return self.catalogue.all()
 
     def image(self, ref: str) -> Image:
-        """Return an image by its id, display name or `engine:version`. Raises NotFoundError."""
+        """Return an image by its ID, display name or `engine:version`. Raises NotFoundError."""
         return self.catalogue.find(ref)
 
     def target(self, cluster: Cluster, ref: str) -> Image:
-        """Return the image as `image` does. A version alone, such as `3.4.0`, is one of the cluster's engine."""
+        """Look up a target image. A bare version such as `3.4.0` refers to the cluster's current engine."""
         return self.image(self.catalogue.plain(ref, cluster.engine))
 
     def register_cluster(self, cluster: Cluster, simulation: Simulation | None) -> None:
@@ -64,7 +64,7 @@ class Backend(ABC):
         return
 
     def clock(self, cluster: Cluster, real: Clock) -> Clock:
-        """Return the clock for work on the cluster. Cluster leases always use the real one."""
+        """Return the clock to use for operations on the cluster. Cluster leases always use the real clock."""
         return real
 
     def load_balancer(self, cluster: Cluster, hook: TrafficHook, settings: Settings) -> LoadBalancer:
@@ -72,14 +72,14 @@ class Backend(ABC):
         return open_load_balancer(hook, settings)
 
     def relocated(self, cluster: Cluster, name: str, address: str, host: NewHost | None) -> Cluster:
-        """Return the cluster after this node has moved to another address. `host`: its new one in the plan."""
+        """Return a copy of the cluster with the node at its new address. `host` is its new host in the plan."""
         nodes = (replace(node, address=address) if node.name == name else node for node in cluster.nodes)
         return replace(cluster, nodes=tuple(nodes))
 
     async def close(self) -> None:
-        """Close all connections to hosts. Work afterwards opens them again."""
+        """Close all host connections. They are reopened on demand."""
         return
 
     def on_step_event(self, cluster: Cluster, what: str, node: str, order: int) -> None:
-        """React to an `executor.Event`. An error raised at `begun` fails that sub-step."""
+        """Handle an `executor.Event`. An error raised for the `begun` event fails that sub-step."""
         return

@@ -1,4 +1,4 @@
-"""Cluster settings that Shardlift changes for the length of a task, and how it restores them."""
+"""Cluster settings that are changed temporarily during a task and restored afterwards."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ _BAD_REQUEST = 400
 
 
 async def hold_cluster(undo_log: UndoLog, engine: Engine, plan: Plan) -> None:
-    """Stop rebalancing, so that shards only move because a node needs it.
+    """Apply the task's temporary cluster settings, which include disabling shard rebalancing.
 
     Otherwise the engine would fill the first upgraded node with primaries, and no node could take their replicas. It
     would also move data that the next evacuation moves again. Evacuations ignore this setting (LocalShardsBalancer).
@@ -49,10 +49,11 @@ async def restore_cluster(
     *,
     balancing: FinalBalancing | None = None,
 ) -> tuple[str, ...]:
-    """Restore all settings, and wait up to `timeout_s` until the cluster is stable, unless `balancing` is far too long.
+    """Restore all settings, then wait up to `timeout_s` for the cluster to stabilize.
 
-    `report` gets the reason for the wait. Return notes about settings that others have changed. An unstable cluster at
-    the end is no failure: it misses nothing, and the engine continues to balance shards.
+    The wait is skipped if `balancing` would take far longer. `report` receives the reason for the wait. Returns notes
+    about settings that other clients changed. A cluster that is still unstable is not a failure: no data is missing,
+    and the engine continues to rebalance.
     """
     notes = await undo_log.restore()
     if timeout_s and balancing is not None and balancing.size_bytes:
@@ -60,8 +61,8 @@ async def restore_cluster(
         if not worth_waiting(takes_s, timeout_s):
             return *notes, f"the engine is now rebalancing shards, which will take about {duration(takes_s)}"
     end_s = clock.elapsed_s() + timeout_s
-    # Between two rounds of balancing nothing moves for a moment, and the wait ends too early. So the cluster must be
-    # stable twice in a row: before the second answer, the engine begins the next round.
+    # Nothing moves for a moment between two rounds of balancing, which would end the wait too early. Require two stable
+    # readings in a row, because the engine starts the next round before it sends the second response.
     times = 0
     while times < _STABLE_TIMES and (left_s := end_s - clock.elapsed_s()) > 0:
         health = await engine.health(wait_stable=True, timeout_s=min(left_s, _LONG_POLL_S))
@@ -73,12 +74,12 @@ async def restore_cluster(
 
 
 async def hold_zones(undo_log: UndoLog, engine: Engine, forced: ForcedZones | None) -> None:
-    """Before the first node: remove the zones that lose all their nodes from the list of forced zones.
+    """Remove the zones that will lose all their nodes from the forced zones, before the first node moves.
 
-    With `awareness.balance`, the engine would refuse new indices that fit the whole list. So that setting goes off
-    first, and the undo log turns it on again only after the list has its final value.
+    With `awareness.balance`, the engine would then reject new indices that fit the full list. That setting is therefore
+    disabled first, and the undo log enables it again only after the list has its final value.
 
-    May run twice: in a list without these zones it changes nothing. After a failure, Shardlift restores the whole list.
+    May run twice: a list without these zones is unchanged. After a failure, Shardlift restores the full list.
     """
     if forced is None:
         return
@@ -92,12 +93,12 @@ async def hold_zones(undo_log: UndoLog, engine: Engine, forced: ForcedZones | No
 
 
 async def end_zones(undo_log: UndoLog, engine: Engine, plan: Plan) -> tuple[str, ...]:
-    """After the last node: set the zone awareness that stays after the task. Return a line for each change."""
+    """Apply the permanent zone awareness settings after the last node. Returns a note for each change."""
     return *await _keep_forced(undo_log, engine, plan.forced), *await _turn_aware(undo_log, engine, plan)
 
 
 def zones_left_empty(plan: Plan, nodes: Iterable[Node], done: Collection[str]) -> tuple[str, ...]:
-    """After an abort: return a line if the restored list forces zones that the nodes in `done` have left empty."""
+    """Return a warning if an aborted task leaves forced zones empty. `done` lists the finished nodes."""
     moved = {node.name for node in plan.nodes if node.to_zone and node.name in done}
     kept = {node.zone for node in nodes if holds_data(node, None) and node.name not in moved}
     if plan.forced is None or not (empty := [zone for zone in plan.forced.emptied if zone not in kept]):
@@ -112,7 +113,7 @@ async def _turn_aware(undo_log: UndoLog, engine: Engine, plan: Plan) -> tuple[st
     seen = await engine.observe()
     held = await undo_log.kept_from(AWARE_OF)
     if words(seen.settings.effective(AWARE_OF)) and held is None:
-        return ()  # someone has set it in the meantime
+        return ()  # another client has set it in the meantime
     problem = not_apart(seen.nodes, seen.indices, plan.zone_attribute)
     if problem and held is None:
         return (f"zone awareness remains disabled: {problem}",)
@@ -122,7 +123,7 @@ async def _turn_aware(undo_log: UndoLog, engine: Engine, plan: Plan) -> tuple[st
 
 
 async def _keep(undo_log: UndoLog, key: str, value: str) -> tuple[str, ...]:
-    """Set a value that stays. Return a line if the engine refuses it; the task still succeeds."""
+    """Change a cluster setting permanently. If the engine rejects it, return a note instead of failing the task."""
     try:
         await undo_log.keep_value(key, value)
     except EngineError as error:
@@ -133,9 +134,9 @@ async def _keep(undo_log: UndoLog, key: str, value: str) -> tuple[str, ...]:
 
 
 async def _keep_forced(undo_log: UndoLog, engine: Engine, forced: ForcedZones | None) -> tuple[str, ...]:
-    """Set the list of forced zones that stays after the task, and return a line about it.
+    """Set the final list of forced zones, and return a note about the change.
 
-    May run again after a crash: it computes everything from the undo log and the nodes in the cluster.
+    Safe to repeat after a crash, because everything is computed from the undo log and the cluster's nodes.
     """
     if forced is None:
         return ()
@@ -149,7 +150,8 @@ async def _keep_forced(undo_log: UndoLog, engine: Engine, forced: ForcedZones | 
     data = [node.attributes for node in await engine.nodes() if node.holds_data]
     here = {attributes[forced.attribute] for attributes in data if forced.attribute in attributes}
     after = forced.after(was, here)
-    # If someone has removed the list, or changed it since the last safety check, it stays. `restore` reports that.
+    # Leave the list alone if another client removed it, or changed it since the last safety check. `restore` reports
+    # that.
     theirs = not was or (held is not None and now not in (held.ours, held.before, ",".join(after)))
     if theirs or (held is None and after == was):
         return ()

@@ -1,4 +1,4 @@
-"""What the executor and its sub-steps work with, and how a sub-step ends."""
+"""Contexts, results and exceptions shared by the executor and its sub-steps."""
 
 from __future__ import annotations
 
@@ -32,14 +32,14 @@ from shardlift.text.remedy import get_commands
 
 _PAUSE_FIRST_S = 0.1
 _PAUSE_LAST_S = 2.0
-# While a node boots, everything waits for it, and a refused connection costs it nothing.
+# Poll often during a boot: the whole task is waiting, and a refused connection costs the node nothing.
 BOOT_PAUSE_S = 0.2
-# Reading the whole cluster costs it something. For each second of reading, this many pass before the next one.
+# Observing the whole cluster puts load on it. Wait this many seconds for each second that an observation took.
 READING_REST = 9
 
 
 class StepFailedError(ShardliftError):
-    """A sub-step cannot do its work, and the task ends FAILED. `findings`: the rules that forbid it."""
+    """Raised when a sub-step cannot complete, which fails the task. `findings` holds the blocking rule results."""
 
     code = "step_failed"
 
@@ -57,19 +57,22 @@ class StepFailedError(ShardliftError):
 
 
 class AbortedError(ShardliftError):
-    """Someone aborted the task while a sub-step waited at a point where the task may end."""
+    """Raised when a sub-step detects an abort request at a point where the task can safely end."""
 
     code = "aborted"
 
 
 class RejectedError(ShardliftError):
-    """Someone rejected the canary while it waited."""
+    """Raised when an operator rejects a canary that is waiting for approval."""
 
     code = "rejected"
 
 
 class SuspendedError(ShardliftError):
-    """The task waits while no node is half-upgraded. `pause`: its own policy pauses it until someone resumes it."""
+    """Raised to suspend the task at a point where no node is half-upgraded.
+
+    `pause`: the task's own policy pauses it until an operator resumes it.
+    """
 
     code = "suspended"
 
@@ -81,18 +84,18 @@ class SuspendedError(ShardliftError):
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """How a sub-step ended well: one sentence for people, and evidence for the journal, ready for JSON."""
+    """The result of a successful sub-step: a one-sentence description and JSON-serializable evidence."""
 
     desc: str
     evidence: Mapping[str, object] = field(default_factory=dict)
 
 
 ONLY_RESTARTED = Outcome("Not needed: the node is only restarted.")
-_FROM_LOG = {"log", "cause", "jvm_option"}  # evidence that is too long for a message, or in it already
+_FROM_LOG = {"log", "cause", "jvm_option"}  # evidence that is too long for the message, or already part of it
 
 
 def failure_report(error: ShardliftError, more: Mapping[str, object]) -> tuple[str, dict[str, object]]:
-    """Return the text and the evidence of a failed sub-step. `more` is further evidence."""
+    """Return the description and evidence of a failed sub-step, including any extra evidence given."""
     evidence: dict[str, object] = {**more, "error": error.message}
     parts = [error.message]
     if isinstance(error, StepFailedError):
@@ -108,9 +111,9 @@ def failure_report(error: ShardliftError, more: Mapping[str, object]) -> tuple[s
 
 @dataclass(frozen=True, slots=True)
 class ClusterContext:
-    """One cluster under one cluster lease, as the executor sees it.
+    """Everything that the executor needs to operate on a cluster while it holds the cluster lease.
 
-    `relocated`: returns the cluster after the node of this name has moved to this address: to its new host, or back.
+    `relocated`: returns the cluster with the named node at the given address, on either its new or its old host.
     """
 
     journal: Journal
@@ -134,17 +137,21 @@ async def _skip_recheck() -> bool:
 
 @dataclass(frozen=True, slots=True)
 class StepContext:
-    """One node of one task, as its sub-steps see it.
+    """The state and callbacks available to a sub-step for one node of a task.
 
-    `evidence_of` returns the evidence of an earlier sub-step of this node. `check_lease` raises FencedError; call it
-    before each effect on the cluster or a host. `report` writes the progress of the running sub-step. `control` returns
-    what people want of the task now. `policy`: that of the task. `also_away`: names of the nodes that are away at the
-    same time, such as the others of the batch. `other_program`: see `host_work`. `upgraded_batches`: names of the nodes
-    that this task has upgraded, by batch. `restarts`: the task only restarts nodes. While copies move, call
-    `adjust_rate` in each round, and say whether some do. `relocate`: record the new address of the node.
-    `rejects`: the id of the upgrade whose canary this task takes back, if it is a rejection.
+    `evidence_of`: returns the evidence of an earlier sub-step of this node.
+    `report`: records the progress of the running sub-step.
+    `control`: returns the current operator requests for the task.
+    `check_lease`: raises FencedError if the lease is lost. Call it before each change to the cluster or a host.
+    `relocate`: records the node's new address.
+    `also_away`: other nodes that are down at the same time, such as the rest of the batch.
+    `other_program`: a host command that may still be running; see `program_in`.
+    `approval_wait`: the approval wait that an earlier process recorded in this sub-step.
+    `upgraded_batches`: the names of the nodes that this task has upgraded, by batch.
+    `restarts`: the task only restarts nodes.
+    `rejects`: for a rejection, the ID of the upgrade whose canary is reverted.
+    `adjust_rate`: call it on every poll during relocations, passing whether any copies are moving.
     `recheck_stop`: call it right before a stop. It repeats outdated safety checks, and returns whether it did.
-    `approval_wait`: the wait for approval that an earlier process recorded in this sub-step.
     """
 
     task_id: str
@@ -177,12 +184,18 @@ class StepContext:
 
     @property
     def inherited_progress(self) -> Mapping[str, object]:
-        """The progress of an interrupted attempt that remains valid. A waiting canary can be rejected at any time."""
+        """The progress carried over from an interrupted attempt.
+
+        This includes an approval wait, so that the canary can be rejected at any time.
+        """
         return self.other_program if self.approval_wait is None else self.approval_wait.as_progress()
 
     @property
     def driver(self) -> Driver:
-        """The hosts, for work on them. The request has checked each ability, but people adopt clusters again."""
+        """The driver for operations on the hosts.
+
+        Its capabilities were checked at admission, but the cluster may have been adopted again since then.
+        """
         return able(self.hosts, Driver, "work")
 
     @property
@@ -199,24 +212,25 @@ class StepContext:
 
     @property
     def zone(self) -> str:
-        """Return the zone of the node after the upgrade."""
+        """The node's zone after the upgrade."""
         return self.plan.to_zone or self.node.zone
 
     @property
     def away(self) -> frozenset[str]:
-        """Return the names of all nodes that are away at the same time, with this one."""
+        """The names of all nodes that are down at the same time, including this one."""
         return self.also_away | {self.node.name}
 
     @property
     def replaced(self) -> bool:
-        """Whether anything about the node changes. If not, it is only restarted."""
+        """Whether the node's image, zone or data changes. Otherwise it is only restarted."""
         changed = self.plan.fresh_data or self.zone != self.node.zone or self.node.image_id != self.image.id
         return changed and not self.restarts
 
     def upgraded(self, seen: Observation) -> frozenset[str]:
-        """Return the nodes from which copies need not move again: this task, or an earlier one, has upgraded them.
+        """Return the nodes that this task or an earlier one has upgraded, which will not be evacuated again.
 
-        A node of the cluster counts by its image. A spare node is not in the cluster's list, and counts by its version.
+        Regular nodes are identified by their image. Spare nodes are not in the cluster's node list, so they are
+        identified by their version.
         """
         images = {node.name: node.image_id for node in self.cluster.nodes}
         target = self.image.engine, self.image.version
@@ -235,15 +249,15 @@ class StepContext:
         )
 
     async def unless_aborted(self, when: str) -> None:
-        """Call it where the task may end. Raises AbortedError if someone wants that."""
+        """Raise AbortedError if an abort was requested. Call this only where the task can safely end."""
         if (await self.control()).aborting:
             raise AbortedError(f"an operator aborted the task {when}")
 
     async def rounds(self, timeout_s: float | Deadline, *, pause_last_s: float = _PAUSE_LAST_S) -> AsyncIterator[float]:
-        """Yield the seconds left until `timeout_s` have passed, with growing pauses of up to `pause_last_s`.
+        """Drive a polling loop: yield the seconds remaining, with growing delays of up to `pause_last_s`.
 
-        Use it where nothing reports the event that you wait for. The body of the loop leaves it when it has its answer.
-        The last round begins after the deadline, and yields 0. It must make a new observation.
+        Use this when there is no notification for the awaited event, and break out of the loop once it has happened.
+        The last iteration starts after the deadline and yields 0. It must make a new observation.
         """
         deadline = timeout_s if isinstance(timeout_s, Deadline) else Deadline(timeout_s, self.clock.elapsed_s)
         pause_s = _PAUSE_FIRST_S
@@ -261,7 +275,7 @@ Steps = Mapping[SubStep, Step]
 
 
 def not_needed(why: str) -> Step:
-    """Return a sub-step that has nothing to do in this kind of task."""
+    """Return a no-op sub-step that reports why it is not needed."""
 
     async def skip(_ctx: StepContext) -> Outcome:
         return Outcome(f"Not needed: {why}.")

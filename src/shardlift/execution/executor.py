@@ -1,9 +1,9 @@
-"""Runs the plan of one task: every node goes through the 13 sub-steps in order.
+"""The task executor, which takes every node of a plan through the 13 sub-steps in order.
 
-Whatever depends on the mode is in `procedures`. Resuming a task runs it again: the executor skips each sub-step that
-is SUCCESS, and restarts the next one, which first checks whether its work is already done. So a crash never changes
-the order, or repeats an effect on a host (invariant 1). The journal accepts writes only from the process
-that holds the cluster lease (invariant 2).
+Mode-specific behavior is in `procedures`. A task is resumed by running it again: the executor skips the sub-steps that
+succeeded and restarts the next one, which first checks whether its work is already done. A crash therefore never
+changes the order or repeats an effect on a host (invariant 1). The journal accepts writes only from the process that
+holds the cluster lease (invariant 2).
 """
 
 from __future__ import annotations
@@ -46,14 +46,17 @@ T = TypeVar("T")
 
 
 class TryLater(Protocol):
-    """`stopped`: the task has stopped an engine, and the host does not answer."""
+    """A callback that decides whether to retry later when the cluster or a host is unreachable.
+
+    `stopped`: the task has stopped an engine, and the host is not responding.
+    """
 
     def __call__(self, *, stopped: bool) -> bool: ...
 
 
 @dataclass(frozen=True, slots=True)
 class Event:
-    """A moment in a sub-step. `what` is `begun`, `acted` (done, but not in the journal yet) or `journaled`."""
+    """A sub-step lifecycle event. `what` is `begun`, `acted` (done, but not yet in the journal) or `journaled`."""
 
     what: str
     node: str
@@ -61,10 +64,11 @@ class Event:
 
 
 class Executor:
-    """Runs one task to its end. It stops earlier if it loses its cluster lease or the database, or if it is cancelled.
+    """Runs one task to completion, unless it is canceled or loses its cluster lease or the database.
 
-    `observer` gets every event. Tests crash the process there, and the simulator fails sub-steps by raising at `begun`.
-    `try_later`: whether to continue later, perhaps in another process, if the cluster or a host is silent.
+    `observer` receives every event. Tests crash the process there, and the simulator fails sub-steps by raising at
+    `begun`.
+    `try_later` decides whether to continue later, possibly in another process, if the cluster or a host is unreachable.
     """
 
     def __init__(
@@ -81,16 +85,16 @@ class Executor:
         self._at_work: list[str] = []
 
     async def run(self) -> TaskStatus:
-        """Return the final status, or RUNNING if the task waits between two nodes until someone resumes it.
+        """Run the task and return its final status, or RUNNING if it is suspended between two nodes.
 
-        Raises FencedError, StoreError, CancelledError, NewExecutorNeededError, or a cluster's or host's error. The
-        journal then says where to continue.
+        Raises FencedError, StoreError, CancelledError, NewExecutorNeededError, or a cluster or host error. The journal
+        then records where to continue.
         """
         failed = next((row for row in self._task.steps if row.status is StepStatus.FAILED), None)
         try:
             self._unless_rejected()
             if failed is not None:
-                # A crash came after the sub-step had failed, and before the task ended.
+                # The process crashed after the sub-step failed, but before the task ended.
                 return await self._end.fail(Stop(failed.node, SubStep(failed.order), failed.desc))
             if self._task.to_prepare is not None:
                 await self._before_steps(self._prepare_first)
@@ -110,12 +114,18 @@ class Executor:
             return await self._end.suspend(suspended)
 
     def _unless_rejected(self) -> None:
-        """The request may have come while no process ran the task. The canary need not be up for its rejection."""
+        """Raise RejectedError if the canary was rejected, possibly while no process was running the task.
+
+        The canary does not need to be up to be rejected.
+        """
         if self._task.rejected and not self._task.aborting:
             raise RejectedError("an operator rejected the canary")
 
     async def _prepare_first(self) -> None:
-        """Do what the request could not wait for. It comes before gates and windows, and changes no setting."""
+        """Run the preparation that the request could not wait for.
+
+        This happens before gates and maintenance windows are checked, and changes no settings.
+        """
         context, first = self._context, self._task.total[0]
         if context.hosts.inspects:
             await self._run.undo_log.begin_on_hosts()
@@ -127,12 +137,15 @@ class Executor:
             raise
         except ShardliftError as error:
             await self._fail_before(first, SubStep.DATA_MIGRATION, error)
-        if self._run.rows[first, SubStep.DATA_MIGRATION].begin:  # it failed here before its retry
+        if self._run.rows[first, SubStep.DATA_MIGRATION].begin:  # an earlier attempt failed here
             await context.journal.returned(self._task.id, first)
         await context.journal.prepared(self._task.id)
 
     async def _begin_work(self) -> None:
-        """Mark the task as active, and prepare it. After a silence, it keeps that wait until all answer again."""
+        """Mark the task as active and prepare it.
+
+        If it was waiting for an unreachable cluster or host, that wait reason stays until all of them respond.
+        """
         journal, waits = self._context.journal, self._task.between_nodes
         silent = not self._task.at_rest and waits is not None and waits.kind is WaitKind.OTHER
         if not silent:
@@ -142,7 +155,7 @@ class Executor:
             await journal.waiting(self._task.id, None)
 
     async def _wait_for_gates(self, batch: tuple[NodePlan, ...]) -> None:
-        """Wait until the batch may begin. A batch that has begun never waits here."""
+        """Wait until the batch is allowed to start. A batch that has already started does not wait."""
         if not self._run.resume_state.untouched(batch) or not self._procedure.waits_for_gates:
             return
         node = batch[0]
@@ -151,27 +164,26 @@ class Executor:
         except StepFailedError as error:
             if await self._is_unreachable(error):
                 raise
-            # The first sub-step of the node fails. So a retry begins there, and checks the gates again.
+            # Fail the node's first sub-step, so that a retry starts there and checks the gates again.
             await self._fail_before(node.name, SubStep.DATA_MIGRATION, error)
 
     async def _prepare(self) -> None:
-        """Prepare what the whole task needs."""
         if all(row.status is StepStatus.SUCCESS for row in self._run.rows.values()):
             return
         await self._procedure.hold_cluster()
-        if self._task.policy.operated:  # who works on the hosts also brings the release there
+        if self._task.policy.operated:  # the operator or the host command downloads the release
             return
         hosts = self._context.hosts
         if hosts.inspects:
             await self._run.undo_log.begin_on_hosts()
         if self._task.kind is not TaskKind.REBOOTING and self._procedure.installs_image:
             await hosts.prepare(self._context.image)
-        # Once a node has begun, it may be down. Sub-step 5 of each node brings its new host up to date.
+        # Once work on a node has started, it may be down. Sub-step 5 of each node updates its new host.
         if all(row.status is StepStatus.WAITING for row in self._run.rows.values()):
             await self._prepare_moves(yet_to_move(self._context, self._task))
 
     async def _prepare_moves(self, plans: Sequence[NodePlan]) -> None:
-        """Prepare all new hosts. If one cannot take its node, the first sub-step of that very node fails."""
+        """Prepare all new hosts. If a host cannot take its node, fail that node's first sub-step."""
         work = prepare_new_hosts(self._context, self._run.undo_log, self._task, plans)
         errors = await (shown(self._context, self._task, work) if plans and self._context.hosts.inspects else work)
         for error in errors.values():
@@ -185,7 +197,7 @@ class Executor:
         for plan in plans[1:]:
             if self._run.rows[
                 plan.name, SubStep.DATA_MIGRATION
-            ].begin:  # it failed here before, and its turn comes later
+            ].begin:  # an earlier attempt failed here, and this node is not next
                 await self._context.journal.returned(self._task.id, plan.name)
         for plan in plans:
             if plan.host is not None and plan.host.model:  # nothing is left to do on the dead host
@@ -193,7 +205,7 @@ class Executor:
                 raise NewExecutorNeededError
 
     async def _before_steps(self, work: Callable[[], Awaitable[T]]) -> T:
-        """Do work between sub-steps. If it fails, the next sub-step fails."""
+        """Run an operation between sub-steps, and record any failure against the next sub-step."""
         try:
             return await work()
         except (EngineError, DriverError) as error:
@@ -203,19 +215,19 @@ class Executor:
             await self._fail_before(row.node, SubStep(row.order), error)
 
     async def _fail_before(self, node: str, step: SubStep, error: ShardliftError) -> NoReturn:
-        """Fail a sub-step that could not even begin.
+        """Fail a sub-step that could not be started.
 
-        The journal records a beginning all the same. Without it, the node would look as if the task never reached it.
+        The journal still records a start time. Otherwise it would look as if the task never reached the node.
         """
         await self._context.journal.begin_step(self._task.id, node, step, self._context.clock.now())
         await self._journal_failure(node, step, error, {})
         raise Stop(node, step, error.message) from None
 
     async def _upgrade(self, batch: tuple[NodePlan, ...]) -> None:
-        """Take all nodes of the batch through the sub-steps, side by side.
+        """Run the sub-steps for all nodes of the batch in lockstep.
 
-        So no node stops before every node may stop, and all boot at the same time. Nodes that are already down, after a
-        crash or a failure, come back before the others go on.
+        No node stops until all of them are allowed to, and all boot at the same time. Nodes that are already down after
+        a crash or failure are brought back before the others continue.
         """
         groups = await self._before_steps(lambda: self._run.retry(lambda: self._procedure.resume(batch)))
         for number, group in enumerate(groups):
@@ -241,7 +253,10 @@ class Executor:
         self._at_work = []
 
     async def _run_at_once(self, todo: list[NodePlan], step: SubStep, *, resuming: bool) -> None:
-        """Run the sub-step on all nodes, and wait for all of them even if one fails. So no effect is left running."""
+        """Run the sub-step on all nodes in parallel.
+
+        Wait for all even if one fails, so that nothing is left running.
+        """
         if len(todo) == 1:
             await self._run_step(todo[0], step, resuming=resuming)
             return
@@ -249,7 +264,7 @@ class Executor:
             *(self._run_step(plan, step, resuming=resuming) for plan in todo), return_exceptions=True
         )
         errors = [end for end in ends if isinstance(end, BaseException)]
-        # A lost cluster lease or database counts more than a failed sub-step.
+        # Losing the cluster lease or the database takes precedence over a failed sub-step.
         for error in sorted(errors, key=lambda one: isinstance(one, Stop)):
             raise error
 
@@ -270,7 +285,7 @@ class Executor:
                 raise
             await self._journal_failure(plan.name, step, error, await self._log_of(ctx, step))
             raise Stop(plan.name, step, error.message) from None
-        except Exception as error:  # noqa: BLE001  (whatever breaks, the task must end FAILED and say so)
+        except Exception as error:  # noqa: BLE001  (any error must fail the task and be reported)
             _log.exception("unexpected error in sub-step", task=task_id, node=plan.name, step=step.title)
             ours = ShardliftError(
                 f"internal error in Shardlift: {type(error).__name__}: {error}",
@@ -283,7 +298,10 @@ class Executor:
         self._observer(Event("journaled", plan.name, step))
 
     async def _is_unreachable(self, error: ShardliftError) -> bool:
-        """Whether to try later instead of failing: a host reboots, or this process cannot reach it or the cluster."""
+        """Return whether to retry later instead of failing, because the cluster or a host is unreachable.
+
+        The host may be rebooting, or only this process may be unable to reach it.
+        """
         if isinstance(error, StepFailedError) and not self._procedure.expects_no_response:  # it may have timed out
             try:
                 await self._context.engine.nodes()

@@ -1,6 +1,6 @@
-"""Between two nodes: whether the next node may begin.
+"""The checks that decide whether work on the next node can start.
 
-Here a task can wait for as long as people like, because no node is half-upgraded.
+A task can wait here indefinitely, because no node is half-upgraded.
 """
 
 from __future__ import annotations
@@ -30,9 +30,9 @@ _PAUSE_LAST_S = 60.0
 
 @dataclass(slots=True)
 class NextNode:
-    """Checks for an abort, a pause, the maintenance windows and the gates, in this order.
+    """Checks for an abort, a pause, the maintenance windows and the gates, in that order.
 
-    People may change the policy at any time, so every check reads it again.
+    Operators can change the policy at any time, so every check reloads it.
     """
 
     context: ClusterContext
@@ -40,7 +40,7 @@ class NextNode:
     reported: Wait | None = None
 
     async def allowed(self, node: str) -> None:
-        """Wait until the node may begin.
+        """Wait until work on the node is allowed to start.
 
         Raises AbortedError, SuspendedError, or StepFailedError if a closed gate has to fail the task.
         """
@@ -49,7 +49,7 @@ class NextNode:
             return
         began_s = self.context.clock.elapsed_s()
         before, pause_s = await self._read()
-        while True:  # the gates have a time limit
+        while True:  # bounded by the gates' timeout
             await self.context.clock.sleep(pause_s)
             gates = (await self._policy()).gates
             if gates is None or not gates.limits:
@@ -79,7 +79,7 @@ class NextNode:
         return control.policy
 
     async def _read(self) -> tuple[Observation | EngineError, float]:
-        """Return an observation, or why there is none, and the seconds until the next one."""
+        """Return a cluster observation or the error that prevented it, and the seconds to wait before the next one."""
         begun_s = self.context.clock.elapsed_s()
         try:
             seen: Observation | EngineError = await self.context.engine.observe()

@@ -1,4 +1,4 @@
-"""Frees the files that hosts have kept for a rollback, once nobody can ask for one any more."""
+"""Deletion of rollback data from the hosts once a rollback is no longer possible."""
 
 from __future__ import annotations
 
@@ -13,7 +13,10 @@ from shardlift.store.way_back import WayBackJournal
 
 
 async def free_kept_files(journal: WayBackJournal, hosts: Hosts, cluster: Cluster) -> tuple[str, ...]:
-    """Return a line for each host that fails. The undo log then keeps its row for the next try."""
+    """Delete obsolete rollback data, and return a message for each host where that fails.
+
+    After a failure, the undo log entry stays open for the next attempt.
+    """
 
     async def free(key: str, node: Node) -> str:
         journal.lease.check()

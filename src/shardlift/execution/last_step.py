@@ -1,8 +1,8 @@
-"""The last sub-step of a task: it stays RUNNING until the task ends.
+"""The last sub-step of a task, which stays RUNNING until the task ends.
 
-After the last node the engine may move shards for a long time, and the task waits for that. If all sub-steps were
-SUCCESS meanwhile, a client would take the cluster for idle. So the journal ends this sub-step and the task in one
-transaction. Until then its progress says that its work is done, so that a restarted executor does not repeat it.
+After the last node, the task may wait a long time for the engine to move shards. If all sub-steps were SUCCESS during
+that time, clients would assume that the cluster is idle. The journal therefore ends this sub-step and the task in one
+transaction. Until then, its progress marks the work as done, so that a restarted executor does not repeat it.
 """
 
 from __future__ import annotations
@@ -18,20 +18,23 @@ Rows = dict[tuple[str, int], StepRow]
 
 
 def rows_of(task: Task) -> Rows:
-    """Return the rows by node and order. The open sub-step counts as SUCCESS: there is no work left in it."""
+    """Return the task's sub-step rows, keyed by node and order.
+
+    A last sub-step that is still open counts as SUCCESS, because its work is done.
+    """
     done = (replace(row, status=StepStatus.SUCCESS) if row.work_done else row for row in task.steps)
     return {(row.node, row.order): row for row in done}
 
 
 def is_last(rows: Rows, node: str, order: int) -> bool:
-    """Whether all other sub-steps of the task are done."""
+    """Return whether this is the task's final sub-step and all others are done."""
     others = (row for key, row in rows.items() if key != (node, order))
     return order == SubStep.TASK_STATUS_UPDATE and all(row.status is StepStatus.SUCCESS for row in others)
 
 
 @dataclass(slots=True)
 class LastStep:
-    """The open sub-step of `node`, and what it reports. `node` is None until the work on the last node is done."""
+    """The task's final sub-step and its reported progress. `node` is None until work on the last node is done."""
 
     journal: Journal
     task_id: str
@@ -41,7 +44,7 @@ class LastStep:
 
     @classmethod
     def of(cls, journal: Journal, task: Task) -> LastStep:
-        """Return what an earlier executor of this task has left open, if anything."""
+        """Restore the final sub-step that an earlier executor of the task left open, if any."""
         row = next((row for row in task.steps if row.work_done), None)
         if row is None:
             return cls(journal, task.id)
@@ -49,16 +52,16 @@ class LastStep:
 
     @property
     def ended(self) -> tuple[str, Mapping[str, object]] | None:
-        """Return the node and the evidence with which the sub-step ends."""
+        """The node and the evidence to record when the sub-step ends, or None if it is not open."""
         return None if self.node is None else (self.node, {WORK_DONE_AT: self.done_at})
 
     async def keep_open(self, node: str, at: datetime) -> None:
-        """Note that the work of the last sub-step is done."""
+        """Record that the last sub-step's work is done, but leave its status as RUNNING."""
         self.node, self.done_at = node, at.isoformat()
         await self.report(None)
 
     async def report(self, waiting_for: str | None) -> None:
-        """Report what the task waits for before it ends. None is for the usual reason."""
+        """Report what the task is waiting for before it ends. None means that the cluster has to stabilize."""
         waiting_for = waiting_for or "the cluster to stabilize"
         if self.node is None or waiting_for == self.waiting_for:
             return
@@ -67,6 +70,9 @@ class LastStep:
         await self.journal.progress(self.task_id, self.node, SubStep.TASK_STATUS_UPDATE, progress)
 
     async def report_spare(self, waiting_for: str | None) -> None:
-        """Report why a spare node is still there: for the task too, because the sub-step may not be open."""
+        """Report why a spare node has not been removed yet.
+
+        The reason is also recorded on the task, because the last sub-step may not be open.
+        """
         await self.journal.waiting(self.task_id, Wait(WaitKind.OTHER, waiting_for) if waiting_for else None)
         await self.report(waiting_for)

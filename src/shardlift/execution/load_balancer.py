@@ -1,7 +1,7 @@
-"""The load balancer in front of a cluster: which nodes Shardlift has removed from it, and how they come back.
+"""Removal of nodes from a cluster's load balancer, and their restoration.
 
-Before Shardlift removes a node, it writes a row to the undo log. The node comes back when it is up again, or when the
-task ends. After a crash, the next process that leases the cluster puts it back. A node that is down never comes back.
+Each removal is first written to the undo log. The node is added back when it is up again, or when the task ends. After
+a crash, the next process that leases the cluster does this. A node that is down is never added back.
 """
 
 from __future__ import annotations
@@ -28,10 +28,11 @@ _PAUSE_S = 0.5
 
 @dataclass(slots=True)
 class ClusterLoadBalancer:
-    """The load balancer of one cluster under one cluster lease.
+    """A cluster's load balancer, for use while holding the cluster lease.
 
-    `hook` is None if the cluster has no traffic hook. `unreadable` says why Shardlift cannot use the hook that it has.
-    `task_id` is the task that new rows in the undo log belong to.
+    `hook`: None if the cluster has no traffic hook.
+    `task_id`: the task that new undo log entries belong to.
+    `unreadable`: why the configured hook cannot be used.
     """
 
     cluster: Cluster
@@ -45,9 +46,10 @@ class ClusterLoadBalancer:
     _turn: asyncio.Lock = field(default_factory=asyncio.Lock)
 
     async def remove(self, node: Node, *, downtime: bool = False) -> tuple[str, tuple[str, ...] | None]:
-        """Remove the node. Return the hook's answer and the node's pools; () if it was in none of them.
+        """Remove the node from the load balancer, and return the hook's response and the node's pools (empty if none).
 
-        May run twice. Nodes go one at a time, because the load balancer must keep some, except for a `downtime`.
+        May run twice. Nodes are removed one at a time, because the load balancer must keep some unless `downtime` is
+        set.
         """
         client = self._require_client()
         async with self._turn:
@@ -63,7 +65,7 @@ class ClusterLoadBalancer:
             return await self._retry(lambda: client.remove(node, pools, downtime=downtime)), pools
 
     async def put_back(self, node: Node) -> str | None:
-        """Put the node back if Shardlift removed it, and return the hook's answer. Raises HookError."""
+        """Add the node back if Shardlift removed it, and return the hook's response. Raises HookError."""
         removed = await self._removed(node.name)
         if removed is None:
             return None
@@ -75,16 +77,17 @@ class ClusterLoadBalancer:
         return answer
 
     async def restore(self) -> tuple[str, ...]:
-        """Put back every node that is up. Return a line for each that is not; the undo log keeps it for the next try.
+        """Add back every removed node that is up, and return a note for each of the others.
 
-        A rejected canary stays out. Raises EngineError if the cluster does not say which nodes are up.
+        Those stay in the undo log for the next attempt. A rejected canary stays out. Raises EngineError if the cluster
+        does not report which nodes are up.
         """
         changes = await self.journal.but_for_canary(await self._open())
         if not changes:
             return ()
         if self.unreadable is not None:
             return (f"nodes are out of the load balancer, and the traffic hook cannot be used: {self.unreadable}",)
-        if self.client is None:  # someone removed the hook in the meantime, and got a list of the nodes that were out
+        if self.client is None:  # the hook was deleted in the meantime, and the user was told which nodes were out
             for change in changes:
                 self.journal.lease.check()
                 await self.journal.change_restored(change.id, "the cluster no longer has a traffic hook")
@@ -105,7 +108,7 @@ class ClusterLoadBalancer:
         return await self._require_client().sessions(node)
 
     async def _retry(self, act: Callable[[], Awaitable[T]]) -> T:
-        """Try a few times: a load balancer that reloads its configuration is back within a second."""
+        """Retry a hook call a few times, because a load balancer can be unavailable for a second while it reloads."""
         for _ in range(_TRIES - 1):
             self.journal.lease.check()
             try:

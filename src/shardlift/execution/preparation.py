@@ -1,7 +1,8 @@
-"""The preparation of hosts: download, inspection and rehearsal. No node stops before all hosts are prepared.
+"""Host preparation: download, inspection and rehearsal. No node stops until all hosts are prepared.
 
-A request does it before it stores its task. If its client cannot wait that long, it is the first stage of the task. It
-may run twice, and is quick then: packages stay on the hosts, and a good rehearsal counts for a day.
+It normally runs during the request, before the task is stored. If the client cannot wait that long, it becomes the
+task's first stage. Repeating it is safe and fast: packages stay on the hosts, and a successful rehearsal is valid for a
+day.
 """
 
 from __future__ import annotations
@@ -26,26 +27,26 @@ T = TypeVar("T")
 
 
 async def prepare_hosts(hosts: Hosts, cluster: Cluster, image: Image, intent: Intent) -> Mapping[str, HostReport]:
-    """Bring the image to the hosts, and return what they report."""
+    """Stage the image on the hosts, and return their inspection reports."""
     if intent.installs:
         await hosts.prepare(image)
     return await host_reports(hosts, cluster, image, intent)
 
 
 async def host_reports(hosts: Hosts, cluster: Cluster, image: Image, intent: Intent) -> Mapping[str, HostReport]:
-    """Return what each host says, by the name of its node. Empty if Shardlift does not work there."""
+    """Return each host's inspection report by node name. Empty if Shardlift does not operate on the hosts."""
     if intent.policy.operated:
         return {}
     if intent.kind is TaskKind.UPGRADING:
         return await (hosts.inspect if intent.rehearse else hosts.preview)(cluster.nodes, image)
-    # A node that moves does not start on its present host again.
+    # A node that moves is not restarted on its current host.
     staying = [node for node in cluster.nodes if node.name in (intent.chosen or ()) and node.name not in intent.hosts]
     reports = await hosts.inspect_start(staying)
     return {name: replace(report, scripted=bool(intent.policy.script)) for name, report in reports.items()}
 
 
 async def prepare_task(context: ClusterContext, task: Task) -> None:
-    """Prepare the hosts of a stored task, and ask `HOST_RULES`. Raises StepFailedError if one blocks."""
+    """Prepare the hosts of a stored task, and evaluate `HOST_RULES`. Raises StepFailedError if any rule blocks."""
     hosts, cluster, image, chosen = context.hosts, context.cluster, context.image, frozenset(task.total)
     moves = {node.name: node.host.name for node in task.plan.nodes if node.host}
     rehearse = task.to_prepare is Preparation.REHEARSE
@@ -72,7 +73,7 @@ async def prepare_task(context: ClusterContext, task: Task) -> None:
 
 
 async def shown(context: ClusterContext, task: Task, work: Coroutine[Any, Any, T]) -> T:
-    """Do work on hosts before the first node. Meanwhile the task says what each host does. Raises AbortedError."""
+    """Run host preparation work while reporting each host's activity on the task. Raises AbortedError."""
     journal, activities = context.journal, Activities()
     said: Wait | None = None
 
@@ -92,7 +93,7 @@ async def shown(context: ClusterContext, task: Task, work: Coroutine[Any, Any, T
 
 
 def preparing(activities: Iterable[Activity] = ()) -> Wait:
-    """Return the wait for hosts that do this."""
+    """Build the wait status of a task whose hosts are being prepared, listing their current activities."""
     now = {one.node: one.what for one in activities if not one.ended}
     by_work = {what: [name for name in now if now[name] == what] for what in now.values()}
     listed = "; ".join(f"{some(names)}: {what}" for what, names in by_work.items())

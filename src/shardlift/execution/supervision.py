@@ -1,4 +1,4 @@
-"""Work of minutes or hours that says what it does, and that an operator can abort."""
+"""Supervision of long-running operations, for progress reports and abort requests."""
 
 from __future__ import annotations
 
@@ -15,9 +15,9 @@ T = TypeVar("T")
 
 
 async def supervised(work: Coroutine[Any, Any, T], tick: Callable[[], Awaitable[None]]) -> T:
-    """Do the work, and call `tick` each second. An error of `tick` cancels the work, which may then undo its part.
+    """Run `work` while calling `tick` every second.
 
-    A database that takes no write does not end the work: the next tick tries again.
+    If `tick` raises, the work is canceled and can clean up. A StoreError is the exception: the next tick tries again.
     """
     working = asyncio.create_task(work)
     try:

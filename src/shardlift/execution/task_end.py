@@ -1,4 +1,4 @@
-"""How a run of a task ends: with success, a failure, an abort, a wait, or the task that turns it round."""
+"""The end of a task run: success, failure, abort, suspension, or the start of a recovery task."""
 
 from __future__ import annotations
 
@@ -22,7 +22,10 @@ from shardlift.store.way_back import WayBackJournal
 
 
 class TaskEnd:
-    """Each end reverts what it must, and writes the status last. So it may run again after a crash."""
+    """Cleans up after a task run and records its outcome.
+
+    The status is always written last, so each method is safe to repeat after a crash.
+    """
 
     def __init__(self, procedure: Procedure) -> None:
         self._procedure = procedure
@@ -36,7 +39,7 @@ class TaskEnd:
         zones = await self._run.retry(lambda: end_zones(self._run.undo_log, context.engine, plan))
         zones += await write_forced_zones(context, self._task)
         notes = *zones, *await self.end_spares(), *await self._restore(timeout_s=context.settings.rejoin_timeout_s)
-        with suppress(EngineError):  # it only counts
+        with suppress(EngineError):  # only for statistics
             await self._run.count_recoveries()
         notes += await self._procedure.finish()
         await context.journal.end_task(
@@ -73,7 +76,7 @@ class TaskEnd:
         return await self._end(TaskStatus.FAILED, message, *notes)
 
     async def abort(self, at_work: Sequence[str]) -> TaskStatus:
-        """`at_work`: the nodes that have begun, and are as they were."""
+        """Clean up and end an aborted task. The given nodes had started their sub-steps, but are still unchanged."""
         await self._procedure.abort()
         notes = *await self.end_spares(), *await self._restore(timeout_s=0)
         for name in at_work:
@@ -90,14 +93,14 @@ class TaskEnd:
 
     async def suspend(self, suspended: SuspendedError) -> TaskStatus:
         if not any(row.begin for row in self._run.rows.values()):
-            # No node has begun, so the cluster needs no settings of ours. An earlier run may have left some.
+            # No node has started, so none of our settings are needed. An earlier run may have left some.
             await self._restore(timeout_s=0)
         await self._run.undo_log.continue_jobs()
         journal, task_id = self._context.journal, self._task.id
         await journal.rest(task_id, suspended.waits, pause=suspended.pause)
         windows = (await journal.control(task_id)).policy.windows
         if suspended.waits.kind is WaitKind.WINDOW and open_at(windows, self._context.clock.now()):
-            await journal.mark_active(task_id)  # someone has changed them meanwhile
+            await journal.mark_active(task_id)  # the windows were changed in the meantime
         return TaskStatus.RUNNING
 
     async def _end(self, status: TaskStatus, *account: str) -> TaskStatus:
@@ -125,7 +128,10 @@ class TaskEnd:
         return notes
 
     async def _restore(self, *, timeout_s: float) -> tuple[str, ...]:
-        """Restore cluster settings and the load balancer. What fails stays in the undo log; the runner tries again."""
+        """Restore the cluster settings and the load balancer.
+
+        Changes that cannot be reverted stay in the undo log, and the runner retries them.
+        """
         context = self._context
         restore = partial(
             restore_cluster, self._run.undo_log, context.engine, context.clock, timeout_s, self.last.report

@@ -1,4 +1,4 @@
-"""One run of one task: what its executor, its sub-steps and its end share."""
+"""State that the executor, the sub-steps and the final cleanup share during one run of a task."""
 
 from __future__ import annotations
 
@@ -22,18 +22,18 @@ from shardlift.store.journal import Control
 
 _log = structlog.get_logger(__name__)
 _ENGINE_ATTEMPTS, _ENGINE_PAUSE_FIRST_S = 5, 0.5
-_LONG_S = 600.0  # after so much work, an error has nothing to do with the one before
-_COUNT_S = 300.0  # a copy can take hours, and only its bytes show that it has not stalled
+_LONG_S = 600.0  # after this much work, an error is unrelated to the previous one
+_COUNT_S = 300.0  # a recovery can take hours, and only its byte count shows progress
 
 T = TypeVar("T")
 
 
 class NewExecutorNeededError(Exception):
-    """The task must continue with a new executor: a node's address changed, or an abort overtook a rejection."""
+    """The task must continue with a new executor: a node's address changed, or an abort preceded a rejection."""
 
 
-class Stop(Exception):  # noqa: N818  (it ends the run, but is no error of the program)
-    """A sub-step has failed, and the journal says so."""
+class Stop(Exception):  # noqa: N818  (control flow, not a program error)
+    """Raised to end the run after a sub-step's failure has been recorded in the journal."""
 
     def __init__(self, node: str, step: SubStep, message: str) -> None:
         super().__init__(message)
@@ -41,7 +41,10 @@ class Stop(Exception):  # noqa: N818  (it ends the run, but is no error of the p
 
 
 class TaskRun:
-    """`rows` follow the journal. `relocated`: a node has got another address."""
+    """The shared state of one run of a task.
+
+    `rows` mirrors the journal. `relocated` is set once a node's address has changed.
+    """
 
     def __init__(self, context: ClusterContext, task: Task) -> None:
         self.context = context
@@ -70,9 +73,12 @@ class TaskRun:
         self._count_at_s = context.clock.elapsed_s() + _COUNT_S
 
     async def retry(self, work: Callable[[], Awaitable[T]]) -> T:
-        """Repeat the work if the cluster does not answer. Sub-steps are safe to repeat, and nodes come back."""
+        """Run `work`, retrying with exponential backoff on EngineError.
+
+        Sub-steps are safe to repeat, and node outages are usually brief.
+        """
         clock, failed = self.context.clock, 0
-        while True:  # it ends by itself, or fails too often
+        while True:  # until success or too many failures
             begun_s = clock.elapsed_s()
             try:
                 return await work()
@@ -84,7 +90,7 @@ class TaskRun:
             await clock.sleep(_ENGINE_PAUSE_FIRST_S * 2 ** (failed - 1))
 
     async def hold(self) -> None:
-        """Set the cluster settings that hold for the length of the task."""
+        """Apply the cluster settings that stay in effect for the duration of the task."""
         await hold_cluster(self.undo_log, self.context.engine, self.task.plan)
         canary = next((node for node in self.task.plan.nodes if node.canary and node.drained), None)
         if canary is None or (await self.context.journal.control(self.task.id)).approved:

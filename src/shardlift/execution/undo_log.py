@@ -1,7 +1,7 @@
-"""The undo log: every change to cluster settings that Shardlift must revert.
+"""The undo log, which records every cluster change that Shardlift must revert.
 
-Shardlift writes a change to the log first and makes it second, and reverts changes in reverse order. It reverts only
-its own part. If someone else has changed a setting since, that value stays, and the task reports it.
+Each change is logged before it is applied, and changes are reverted in reverse order. Shardlift reverts only its own
+changes. If another client has changed a setting since, that value is kept and the task reports it.
 """
 
 from __future__ import annotations
@@ -23,13 +23,13 @@ from shardlift.text.remedy import advise
 
 VALUE, TOKEN, VOTING, LIMIT, JOBS, REPOSITORY = _KINDS = "value", "token", "voting", "limit", "jobs", "repository"
 PASSING = frozenset({None, 429, 503})
-"""Each `EngineError.status` after which the same request may succeed."""
+"""The values of `EngineError.status` for which a retry may succeed."""
 _BAD_REQUEST = 400
 _REFUSED = frozenset({400, 403, 404, 405})
 
 
 class ArchivedSettingsError(EngineError):
-    """The engine refuses every change of settings while it has archived ones, which it does not know."""
+    """The engine rejects all settings updates while it has archived settings that it does not recognize."""
 
     def __init__(self, settings: ClusterSettings) -> None:
         super().__init__(
@@ -41,8 +41,9 @@ class ArchivedSettingsError(EngineError):
 
 
 class UndoLog:
-    """The undo log of one cluster under one cluster lease. `task_id` is the task that new changes belong to.
+    """A cluster's undo log, for use while holding the cluster lease.
 
+    `task_id`: the task that new changes belong to.
     `removable`: see `Plan.removable_settings`.
     """
 
@@ -53,9 +54,10 @@ class UndoLog:
         self._task_id = task_id
 
     async def reassert(self) -> tuple[str, ...]:
-        """Set this task's values again if someone else has changed them. At the end, Shardlift restores their value.
+        """Reapply any of this task's settings that another client has changed, and return a note for each.
 
-        Return a line for each. A value that a crash kept from being set needs no line.
+        The other client's value is restored when the task ends. A value that was never applied because of a crash gets
+        no note.
         """
         notes: list[str] = []
         changes = [one for one in await self._journal.open_changes() if one.kind == VALUE]
@@ -69,13 +71,13 @@ class UndoLog:
         return tuple(notes)
 
     async def _set_again(self, change: SettingChange, now: str | None) -> str:
-        """Set our value again. If another client has changed it, record their value and return a line."""
+        """Apply a logged setting again. If another client has changed it, record their value and return a note."""
         note = ""
         if now != change.before:
             note = (
                 f"another client set {change.key} to {now!r}; Shardlift keeps it at {change.ours!r} until the task ends"
             )
-            # The new row comes first. In the other order, a crash in between would lose our change.
+            # Add the new entry first. In the opposite order, a crash in between would lose our change.
             await self._add(VALUE, change.layer, change.key, before=now, ours=change.ours)
             await self._journal.change_restored(change.id, note)
         self._journal.lease.check()
@@ -83,12 +85,12 @@ class UndoLog:
         return note
 
     async def own_tokens(self) -> frozenset[str]:
-        """Return our exclusions from allocation and from voting."""
+        """Return the allocation and voting exclusions that Shardlift has added."""
         changes = await self._journal.open_changes()
         return frozenset(change.ours for change in changes if change.kind in {TOKEN, VOTING})
 
     async def set_value(self, key: str, value: str) -> None:
-        """Set a key in the layer that is in force. Does nothing if it already has this value."""
+        """Change a cluster setting in its effective layer (transient or persistent), unless it has that value."""
         held = await self._held(VALUE, key)
         settings = await self._engine.settings()
         layer = _layer_in_force(settings, key) if held is None else held.layer
@@ -103,27 +105,27 @@ class UndoLog:
         await self._put(layer, key, value)
 
     async def set_if_unset(self, key: str, value: str) -> None:
-        """Set a key unless someone else has set it."""
+        """Set a cluster setting unless another client has already set it."""
         if await self._held(VALUE, key) is not None or (await self._engine.settings()).effective(key) is None:
             await self.set_value(key, value)
 
     async def kept_from(self, key: str) -> SettingChange | None:
-        """Return the open change to this key, with the value before it."""
+        """Return the unreverted change to a setting, which includes its previous value, or None."""
         return await self._held(VALUE, key)
 
     async def value_disputed(self, key: str) -> bool:
-        """Whether someone else has changed a key that this task had set. Then their value stays.
+        """Return whether another client has changed a setting that this task set. If so, their value is kept.
 
-        Two open changes to one key mean the same: a crash came while Shardlift recorded it.
+        Two open changes to one key mean the same: Shardlift crashed while recording the conflict.
         """
         held = [one for one in await self._journal.open_changes() if (one.kind, one.key) == (VALUE, key)]
         return len(held) > 1 or await self._journal.disputed(self._task_id, key)
 
     async def keep_value(self, key: str, value: str) -> None:
-        """Make `restore` set the key to `value`, instead of its value before this task.
+        """Make `restore` set the key to `value` instead of to its original value.
 
-        If the task has not changed the key yet, this sets it first. After a crash it may run again, with the same
-        result. A value that someone else has set stays.
+        If the task has not changed the key yet, this sets it first. Safe to repeat after a crash. A value that another
+        client has set is kept.
         """
         held = await self._held(VALUE, key)
         if held is None or held.ours == value:
@@ -135,11 +137,11 @@ class UndoLog:
             await self._journal.change_before(held.id, value)
 
     async def add_token(self, key: str, token: str) -> None:
-        """Add an item to a comma-separated list. The items of others stay."""
+        """Add an item to a comma-separated cluster setting, keeping the existing items."""
         settings = await self._engine.settings()
         layer = _layer_in_force(settings, key)
         items = _items(settings, layer, key)
-        # Someone may have set the list in the other layer since, and our item then counts only there.
+        # The list may have been set in the other layer since, and our item then has an effect only there.
         held = [change for change in await self._journal.open_changes() if change.kind == TOKEN]
         if all((change.layer, change.key, change.ours) != (layer, key, token) for change in held):
             if token in items:
@@ -149,17 +151,17 @@ class UndoLog:
             self._journal.lease.check()
             await self._put(layer, key, ",".join([*items, token]))
 
-    # a limit that others may change at any time: their value always wins
+    # Limits that other clients may change at any time. Their value always wins.
 
     async def limit_disputed(self, key: str) -> bool:
-        """Whether another client changed the limit before a retry of this task. Then their value stays."""
+        """Return whether another client changed the limit before a retry of this task. If so, their value is kept."""
         return await self._journal.disputed(self._task_id, key)
 
     async def set_limit(self, key: str, value: str | None, *, known: Collection[str | None] | None) -> bool:
-        """Set a limit; None restores the value before this task. Return False if another client has changed it.
+        """Set a limit, or restore its original value for None. Returns False if another client has changed it.
 
-        `known`: the values that the limit can have if nobody else changed it; None means those in the undo log. A
-        value of someone else stays, and the log records it, so that this task leaves the limit alone from then on.
+        `known`: the possible values if no other client changed it; None means those in the undo log. Another client's
+        value is kept and logged, so that this task does not touch the limit again.
         """
         held = await self._held(LIMIT, key)
         if held is not None and not held.ours:
@@ -189,7 +191,7 @@ class UndoLog:
     async def _hold_limit(
         self, held: SettingChange | None, layer: str, key: str, now: str | None, value: str | None
     ) -> None:
-        """Record the values that the limit can have if a crash comes next."""
+        """Record the values that the limit could have if the process crashed during the next update."""
         if value is None:
             return
         if held is None:
@@ -203,7 +205,8 @@ class UndoLog:
             await self._add(LIMIT, layer, key, before=now, ours="")
             return
         if now in held.ours.split(","):
-            # They have set the layer above ours. Ours goes first, so that this may run again after a crash.
+            # Another client has set the overriding layer. Revert ours first, so that this is safe to repeat after a
+            # crash.
             self._journal.lease.check()
             await self._put(layer, key, held.before)
         await self._journal.change_ours(held.id, "")
@@ -225,22 +228,25 @@ class UndoLog:
         try:
             await self._engine.set_upgrade_mode(feature, on=True)
         except EngineError as error:
-            if error.status not in _REFUSED:  # an older release, or a login without the privilege
+            if error.status not in _REFUSED:  # an older release, or an account without the privilege
                 raise
             await self._journal.change_restored(held.id, "")
             return error.message
         return None
 
     async def continue_jobs(self) -> None:
-        """End our pause before a wait that can take days. If the cluster is silent, the end of the task does it."""
+        """Resume the paused machine learning jobs and transforms before a wait that can take days.
+
+        If the cluster is unreachable, they are resumed when the task ends.
+        """
         with suppress(EngineError):
             await self.restore(kind=JOBS)
 
     async def restore(self, *, key: str | None = None, kind: str | None = None) -> tuple[str, ...]:
-        """Revert open changes, newest first: all of them, or only those to one key or of one kind.
+        """Revert open changes, newest first, optionally only those with the given key or kind.
 
-        The exclusion of a rejected canary ends only by its key. Return a line for each setting that someone else has
-        changed since.
+        A rejected canary's exclusion is reverted only if its key is given. Returns a note for each setting that another
+        client has changed since.
         """
         notes: list[str] = []
         voting_cleared, changes = False, await self._open()
@@ -248,7 +254,7 @@ class UndoLog:
             if (key is not None and change.key != key) or (kind is not None and change.kind != kind):
                 continue
             self._journal.lease.check()
-            # One request ends all voting exclusions.
+            # One request clears all voting exclusions.
             note = "" if change.kind == VOTING and voting_cleared else await self._undo(change)
             voting_cleared |= change.kind == VOTING
             await self._journal.change_restored(change.id, note)
@@ -263,16 +269,19 @@ class UndoLog:
                 self._journal.lease.check()
                 await self._journal.change_restored(change.id, await self._undo(change))
 
-    # a rollback
+    # Rollback
 
     async def come_back(self, changes: Iterable[SettingChange]) -> None:
-        """Record that these changes, the oldest first, will be in force again: a kept cluster state has them."""
+        """Log earlier changes as open again, because a rollback restores a cluster state that contains them.
+
+        `changes` must be ordered oldest first.
+        """
         for change in {(one.kind, one.key): one for one in changes if one.kind in {VALUE, JOBS}}.values():
             if await self._held(change.kind, change.key) is None:
                 await self._add(change.kind, change.layer, change.key, before=change.before, ours=change.ours)
 
     async def register_again(self, repositories: Mapping[str, Mapping[str, object]]) -> tuple[str, ...]:
-        """Remove these snapshot repositories, and register them again, as well as any that a crash has left removed."""
+        """Delete and re-register the snapshot repositories, plus any that a crash left unregistered."""
         for name, definition in repositories.items():
             if await self._held(REPOSITORY, name) is None:
                 await self._add(REPOSITORY, "", name, before=json.dumps(definition), ours="")
@@ -289,10 +298,13 @@ class UndoLog:
             return f"delete the snapshot repository {named(change.key)}, and register it again{how}: {error.message}"
         return ""
 
-    # spare nodes
+    # Spare nodes
 
     async def spares(self) -> tuple[SettingChange, ...]:
-        """Return the spare nodes, even half-created ones: `key` is the name, `ours` the node as JSON."""
+        """Return the log entries of all spare nodes, including partially created ones.
+
+        In each entry, `key` is the node's name and `ours` is the node as JSON.
+        """
         return tuple(change for change in await self._journal.open_changes() if change.kind == SPARE)
 
     async def add_spare(self, name: str, node: str) -> None:
@@ -303,27 +315,27 @@ class UndoLog:
             if change.key == name:
                 await self._journal.change_restored(change.id, "")
 
-    # files on hosts
+    # Files on hosts
 
     async def begin_on_hosts(self, *others: str) -> None:
-        """Record that this task leaves files on the hosts. Call this before the first one is there.
+        """Record that this task leaves files on the hosts. Call this before writing the first one.
 
-        `others`: addresses of hosts that are not those of the cluster.
+        `others`: the addresses of additional hosts outside the cluster.
         """
         known = {change.key for change in await self.on_hosts() if change.task_id == self._task_id}
         for address in {"", *others} - known:
             await self._add(HOSTS, "", address, before=None, ours="")
 
     async def open_changes(self) -> tuple[SettingChange, ...]:
-        """Return all that is not reverted yet, the newest first."""
+        """Return all changes that have not been reverted yet, newest first."""
         return tuple(await self._journal.open_changes())
 
     async def on_hosts(self) -> tuple[SettingChange, ...]:
-        """Return who has left files on the hosts, the newest task first. `key`: see `begin_on_hosts`."""
+        """Return the log entries for files left on hosts, newest first. For `key`, see `begin_on_hosts`."""
         return tuple(change for change in await self._journal.open_changes() if change.kind == HOSTS)
 
     async def addresses(self) -> frozenset[str]:
-        """Return the addresses of all nodes of all clusters, and of the spare nodes of this one."""
+        """Return the addresses of the nodes of all clusters, plus those of this cluster's spare nodes."""
         spares = {spare_from(change.ours).address for change in await self.spares()}
         return await self._journal.addresses() | spares
 
@@ -347,7 +359,7 @@ class UndoLog:
             if change.ours not in items:
                 return ""
             left = [item for item in items if item != change.ours]
-            # If the list was set but empty before, it becomes empty again. Otherwise the key goes.
+            # If the list was set but empty before, make it empty again. Otherwise remove the key.
             nothing = "" if change.before == "" else None
             await self._put_back(change, ",".join(left) or nothing)
             return ""
@@ -368,7 +380,7 @@ class UndoLog:
         return ""
 
     async def _put_back(self, change: SettingChange, value: str | None) -> None:
-        """Set the value. Raises EngineError unless the cluster then says that ours is gone."""
+        """Restore a setting, and raise EngineError if the cluster still reports our temporary value."""
         await self._put(change.layer, change.key, value, change.task_id)
         settings = await self._engine.settings()
         await self._remove_archived(settings, change.task_id)  # this very update may have archived them
@@ -383,7 +395,10 @@ class UndoLog:
             raise EngineError(f"{change.key} is still {now!r}, although the cluster accepted a new value")
 
     async def _put(self, layer: str, key: str, value: str | None, task_id: str = "") -> None:
-        """`task_id`: the task that made the change, if it is not the current one."""
+        """Update a cluster setting, removing archived settings if they block the update.
+
+        `task_id`: the task that made the change, if it is not the current one.
+        """
         try:
             await self._engine.put_setting(layer, key, value)
         except EngineError as error:

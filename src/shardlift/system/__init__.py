@@ -1,1 +1,1 @@
-"""What Shardlift needs of the operating system: the clock, processes and certificates. Also a cache in memory."""
+"""Operating system utilities for clocks, processes and certificates, and an in-memory cache."""

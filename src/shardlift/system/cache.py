@@ -10,7 +10,7 @@ V = TypeVar("V")
 
 
 class Cache(Generic[K, V]):
-    """Keeps the values that were used last, together at most `weight_max` heavy. It never keeps a heavier value."""
+    """An LRU cache whose values weigh at most `weight_max` in total. A heavier value is never stored."""
 
     def __init__(self, weight_max: int) -> None:
         self._max = weight_max

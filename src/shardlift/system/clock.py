@@ -1,4 +1,4 @@
-"""The clock. Tests and the simulator replace it with their own."""
+"""A clock abstraction that tests and the simulator can replace."""
 
 from __future__ import annotations
 
@@ -9,26 +9,26 @@ from typing import Protocol
 
 
 class Clock(Protocol):
-    """Wall time for the journal, elapsed time for time limits, and a way to wait."""
+    """A source of wall time for the journal, monotonic time for timeouts, and sleeping."""
 
     def now(self) -> datetime:
-        """Return the time in UTC, with its zone."""
+        """Return the current time as a timezone-aware UTC datetime."""
 
     def elapsed_s(self) -> float:
-        """Return seconds that only grow, also while the machine is suspended. Cluster leases end by this clock."""
+        """Return monotonic seconds, including time in system suspend. Cluster leases expire by this clock."""
 
     async def sleep(self, seconds: float) -> None:
-        """Wait, and let other coroutines run meanwhile."""
+        """Sleep without blocking other coroutines."""
 
 
 class SystemClock:
-    """The machine's clocks."""
+    """A clock backed by the operating system."""
 
     def now(self) -> datetime:
         return datetime.now(UTC)
 
     def elapsed_s(self) -> float:
-        # CLOCK_MONOTONIC stops while the machine is suspended, but a cluster lease must still end.
+        # CLOCK_MONOTONIC stops while the machine is suspended, but a cluster lease must still expire.
         return time.clock_gettime(time.CLOCK_BOOTTIME) if hasattr(time, "CLOCK_BOOTTIME") else time.monotonic()
 
     async def sleep(self, seconds: float) -> None:

@@ -15,15 +15,16 @@ STOP_CHECK_VALID_S = 30.0
 # If two polls are further apart, the process was probably suspended.
 _POLL_GAP_MAX_S = 120.0
 _TICK_S = 1.0
-# A tick that is later than this counts very little. It does count, so that timeouts expire under constant overload.
+# A tick that is later than this counts only a little. It has to count, so that timeouts still expire under constant
+# overload.
 _LATE_S, _LATE_COUNTS_S = 0.5, 0.05
 _RESOLUTION_S = 0.001  # of uvloop's timers
 
 
 class Deadline:
-    """The timeout of a polling loop. It is missed only after an unsuccessful poll that began after the deadline.
+    """A timeout for a polling loop, which expires only after an unsuccessful poll that started past the deadline.
 
-    `now_s` reads the clock; by default, that of the event loop. A gap between two polls counts for two minutes at most.
+    `now_s` reads the clock, and defaults to the event loop's. A gap between two polls counts as two minutes at most.
     """
 
     def __init__(self, timeout_s: float, now_s: Callable[[], float] | None = None) -> None:
@@ -33,21 +34,21 @@ class Deadline:
         self._passed = False
 
     def left_s(self) -> float:
-        """Return the seconds until the deadline, or 0 after it."""
+        """Return the seconds until the deadline, or 0 if it has passed."""
         before_s, self._read_s = self._read_s, self._now_s()
         self._end_s += max(self._read_s - before_s - _POLL_GAP_MAX_S, 0)
-        return max(round(self._end_s - self._read_s, 6), 0)  # no clock passes a rounding error
+        return max(round(self._end_s - self._read_s, 6), 0)  # a clock cannot advance by a rounding error
 
     def missed(self) -> bool:
-        """Return whether to give up. Call this once after each unsuccessful poll."""
+        """Return whether the polling loop has timed out. Call this once after each unsuccessful poll."""
         missed, self._passed = self._passed, not self.left_s()
         return missed
 
 
 class Stopwatch:
-    """Measures the time in which the current task could run, inside a `with` block.
+    """A context manager that measures the time during which the current task was able to run.
 
-    It detects a suspension by a timer that fires late. It calls `on_limit` once it has measured `limit_s`.
+    A timer that fires late indicates a suspension. `on_limit` is called once `limit_s` has been measured.
     """
 
     def __init__(self, limit_s: float = math.inf, on_limit: Callable[[], None] = lambda: None) -> None:

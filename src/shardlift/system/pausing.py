@@ -18,11 +18,12 @@ _gate: ContextVar[Gate | None] = ContextVar("gate", default=None)
 
 
 class Gate:
-    """Controls the current task, its `owner`, and the tasks that it starts inside `applied`.
+    """Pauses and resumes the current asyncio task (`owner`) and the tasks that it starts inside `applied`.
 
-    `is_open`: whether they may run now. `is_lost`: whether the gate will never open again. `give_up` must cancel the
-    owner and call `revoke`. The gate also calls it if a task is cancelled during a pause, because the task would have
-    to run to handle that.
+    `is_open`: whether the tasks may run now.
+    `is_lost`: whether the gate will never open again.
+    `give_up`: must cancel the owner and call `revoke`. It is also called if a task is canceled during a pause, because
+    the task would have to run to handle that.
     """
 
     def __init__(self, is_open: Callable[[], bool], is_lost: Callable[[], bool], give_up: Callable[[], None]) -> None:
@@ -36,7 +37,7 @@ class Gate:
 
     @property
     def pause_limit_s(self) -> float:
-        """Return the longest pause after which the work may continue. See `limit_pause`."""
+        """The longest pause, in seconds, after which the work may still continue. See `limit_pause`."""
         return min(self.pause_limits_s, default=math.inf)
 
     @contextmanager
@@ -65,7 +66,7 @@ class Gate:
 
 
 class _Pausable(Coroutine[Any, Any, Any]):
-    """The coroutine of a task. It checks the task's gate each time before it resumes."""
+    """A coroutine wrapper that checks the task's gate each time before it resumes."""
 
     def __init__(self, inner: Coroutine[Any, Any, Any], gate: Gate | None) -> None:
         self._inner = inner
@@ -91,7 +92,10 @@ class _Pausable(Coroutine[Any, Any, Any]):
         self._inner.close()
 
     def _resume(self, step: Callable[[], Any]) -> Any:
-        """Run the step, or return what the task must wait for. After None, the task delivers its cancellation."""
+        """Advance the coroutine if the gate is open, or return a future for the task to wait on.
+
+        Returning None makes the task deliver its pending cancellation.
+        """
         self._deferred = None
         gate, task = _gate.get(), asyncio.current_task()
         if gate is None or task is None or gate is self._cancelled_by:
@@ -134,14 +138,13 @@ def get_gate() -> Gate | None:
 
 
 def ungated_context() -> Context:
-    """Return the context for a new task that serves other work too, and has no side effects of its own."""
+    """Return a context that is never paused, for a shared task that has no side effects of its own."""
     context = copy_context()
     context.run(_gate.set, None)
     return context
 
 
 async def pass_gate() -> None:
-    """Pause now if the gate is closed."""
     if (gate := _gate.get()) is not None and (gate.revoked or not gate.is_open()):
         await asyncio.sleep(0)
 
@@ -162,7 +165,7 @@ async def ungated() -> AsyncIterator[None]:
 
 @contextmanager
 def limit_pause(limit_s: float) -> Iterator[None]:
-    """Stop the work instead of continuing it, if the block is paused for more than `limit_s`."""
+    """Cancel the work instead of resuming it if the block is paused for more than `limit_s` seconds."""
     gate = _gate.get()
     limits_s = [] if gate is None else gate.pause_limits_s
     limits_s.append(limit_s)

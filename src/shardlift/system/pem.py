@@ -1,4 +1,4 @@
-"""Certificates and keys in any form that people have: PEM with texts around it, joined files, DER, and PKCS#7."""
+"""Conversion of certificates and keys from common formats: PEM with extra text, concatenated files, DER and PKCS#7."""
 
 from __future__ import annotations
 
@@ -14,20 +14,20 @@ from shardlift.text.printed import command
 
 _BLOCK = re.compile(r"-----BEGIN ([A-Z0-9 ]+)-----((?:(?!-----BEGIN ).)*?)-----END \1-----", re.DOTALL)
 _DER = b"\x30"
-_PKCS12 = b"\x02\x01\x03"  # its version, right after the header
+_PKCS12 = b"\x02\x01\x03"  # the PKCS#12 version field, right after the header
 
 
 def pem_of(content: bytes, name: str = "FILE") -> str:
-    """Return only the PEM blocks, each on lines of its own. Raises ValueError that says which other format it is.
+    """Return the file content as normalized PEM blocks. Raises ValueError that describes an unsupported format.
 
-    `name`: the file, for a command that the error may contain.
+    `name`: the file name to use in a suggested conversion command.
     """
     try:
         text = text_of(content)
-    except ValueError:  # the blocks are ASCII, and the rest does not count
+    except ValueError:  # PEM blocks are ASCII, and the rest is ignored
         text = content.decode("latin-1")
     blocks = [_block(*found.groups()) for found in _BLOCK.finditer(text)]
-    if not blocks and content.startswith(_DER):  # also how the text of `openssl s_client -showcerts` can begin
+    if not blocks and content.startswith(_DER):  # `openssl s_client -showcerts` output can also start with this byte
         return _from_der(content, name)
     if not blocks:
         raise ValueError("it has no -----BEGIN CERTIFICATE----- line")
@@ -35,9 +35,9 @@ def pem_of(content: bytes, name: str = "FILE") -> str:
 
 
 def present(context: ssl.SSLContext, pem: str, key: str = "") -> None:
-    """Let the context show this certificate. Its private key may be in `pem`, too.
+    """Load a PEM certificate and its private key into an SSL context. The key may be included in `pem`.
 
-    Python reads keys only from files. Nobody but us can open these.
+    Python can read keys only from files, so this uses temporary files that only the current user can open.
     """
     with NamedTemporaryFile("w", suffix=".pem") as shown, NamedTemporaryFile("w", suffix=".pem") as private:
         shown.write(pem)

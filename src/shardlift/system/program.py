@@ -1,7 +1,7 @@
-"""Runs a program that the operator has named: without a shell, in a process group of its own, with a time limit.
+"""Execution of user-supplied programs, without a shell, in their own process group and with a timeout.
 
-Its output goes to a file, so that a program which works on a host goes on if Shardlift ends in the meantime. While the
-program or one of its children lives, the file stays locked. The next run waits for that.
+Output goes to a file, so that a program that is working on a host keeps running if Shardlift exits. The file stays
+locked while the program or any of its children is alive, and the next run waits for that lock.
 """
 
 from __future__ import annotations
@@ -25,13 +25,13 @@ _SHOWN = 300
 _TERM_S = 10.0
 _LOOK_S = 0.2
 _LAST_READ_S = 5.0
-# Other programs read the files of these, for example HAProxy its map files. Only our own files are private.
+# Other software reads the files that these programs write, such as HAProxy map files. Only our own files are private.
 USUAL_UMASK = 0o022
 
 
 @dataclass(frozen=True, slots=True)
 class Ended:
-    """How a program ended. `code` is None if it did not end in time. `output`: its last lines, printable."""
+    """The result of running a program. `code` is None after a timeout, and `output` holds its sanitized last lines."""
 
     code: int | None
     output: str
@@ -43,24 +43,25 @@ class Ended:
 
 
 def said(output: str) -> str:
-    """Continue a sentence with the end of the output."""
+    """Format the end of a program's output as a suffix for an error message."""
     return f"; its last output was: {one_line(output)[-_SHOWN:]}" if output.strip() else ""
 
 
 async def run_program(
     argv: Sequence[str], output: Path, *, timeout_s: float, environment: Mapping[str, str] | None = None
 ) -> Ended:
-    """Run the program to its end. Raises OSError if it cannot start.
+    """Run a program to completion. Raises OSError if it cannot be started.
 
-    After `timeout_s`, everything that it has started is ended, too. If this call is cancelled, the program goes on.
+    After `timeout_s`, the program and all its children are terminated. If this call is canceled, the program keeps
+    running.
     """
     begun_s = time.monotonic()
     with output.open("ab") as file:
         if not await _locked(file, begun_s + timeout_s):
             return Ended(None, "an earlier run of the script is still in progress", time.monotonic() - begun_s)
         file.truncate(0)
-        # Not asyncio's own process: that one would be killed with the event loop.
-        process = subprocess.Popen(  # noqa: ASYNC220, S603  (it starts in milliseconds, and its owner named it)
+        # An asyncio subprocess would be killed together with the event loop.
+        process = subprocess.Popen(  # noqa: ASYNC220, S603  (starts in milliseconds; chosen by the operator)
             argv, stdin=subprocess.DEVNULL, stdout=file, stderr=subprocess.STDOUT, umask=USUAL_UMASK,
             env=visible_environment() | dict(environment or {}), start_new_session=True,
         )  # fmt: skip
@@ -72,7 +73,7 @@ async def run_program(
 
 
 async def _locked(file: BinaryIO, until_s: float) -> bool:
-    while True:  # ends by the clock
+    while True:  # bounded by the deadline
         is_last = time.monotonic() >= until_s
         try:
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -85,8 +86,8 @@ async def _locked(file: BinaryIO, until_s: float) -> bool:
 
 
 async def _code(process: subprocess.Popen[bytes], until_s: float) -> int | None:
-    """Return the exit code, or None if the process still runs at that time."""
-    while process.poll() is None and time.monotonic() < until_s:  # noqa: ASYNC110  (nothing reports the end)
+    """Wait for the process and return its exit code, or None if it is still running at the deadline."""
+    while process.poll() is None and time.monotonic() < until_s:  # noqa: ASYNC110  (no exit notification)
         await asyncio.sleep(_LOOK_S)
     return process.poll()
 
@@ -112,12 +113,12 @@ def run_command(
 
 
 def visible_environment() -> dict[str, str]:
-    """Return the environment without our settings, because they can have secrets (the URL of the database)."""
+    """Return the environment without `SHARDLIFT_*` variables, which can contain secrets such as the database URL."""
     return {name: value for name, value in os.environ.items() if not name.startswith("SHARDLIFT_")}
 
 
 async def _end(process: subprocess.Popen[bytes]) -> None:
-    """End the program and everything that it has started."""
+    """Terminate the process and all its children, with SIGTERM and then SIGKILL."""
     for number in (signal.SIGTERM, signal.SIGKILL):
         with suppress(ProcessLookupError, PermissionError):
             os.killpg(process.pid, number)
@@ -132,5 +133,5 @@ def _tail(output: Path) -> str:
 
 
 def one_line(text: str) -> str:
-    """Return what a program has written as one line."""
+    """Collapse a program's output into a single printable line."""
     return printable(" ".join(text.split()))

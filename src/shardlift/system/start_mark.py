@@ -4,17 +4,17 @@ import subprocess
 import sys
 from pathlib import Path
 
-_STAT_STATE = 0  # in /proc/PID/stat, counted from behind the command's closing parenthesis
+_STAT_STATE = 0  # field index in /proc/PID/stat, counted after the command's closing parenthesis
 _STAT_START_TICKS = 19
 
 
 def start_mark(pid: int) -> str | None:
-    """Return a mark that no later process with the same pid has. None if the process has ended or is a zombie.
+    """Return a token that distinguishes a process from later ones with its PID, or None if it is dead or a zombie.
 
-    On Linux it is the boot id and the clock tick of the start. Neither changes when someone sets the clock.
+    On Linux, it consists of the boot ID and the start time in clock ticks. Setting the system clock changes neither.
     """
     if sys.platform != "linux":
-        words = subprocess.run(  # noqa: S603  # fixed words and a number
+        words = subprocess.run(  # noqa: S603  # fixed arguments and a number
             ["/bin/ps", "-o", "stat=,lstart=", "-p", str(pid)], capture_output=True, text=True, check=False, timeout=10
         ).stdout.split()
         return None if not words or words[0].startswith("Z") else " ".join(words[1:])

@@ -1,4 +1,4 @@
-"""TLS from certificate files. Shardlift checks the files before a server listens, and says what is wrong with them."""
+"""TLS contexts, and validation of certificate files before the server starts listening."""
 
 from __future__ import annotations
 
@@ -23,19 +23,19 @@ _CERT = "SHARDLIFT_TLS_CERT_FILE"
 _KEY = "SHARDLIFT_TLS_KEY_FILE"
 _CA = "SHARDLIFT_TLS_CA_FILE"
 _SOON = timedelta(days=14)
-_ANY_ADDRESS = {"0.0.0.0", "::", ""}  # noqa: S104  (looked for, not listened on)
+_ANY_ADDRESS = {"0.0.0.0", "::", ""}  # noqa: S104  (only compared, never bound)
 
 
 @dataclass(frozen=True, slots=True)
 class TlsFiles:
-    """The PEM files of a server's certificate, with its chain, and of its private key."""
+    """The paths of a server's PEM certificate chain and private key."""
 
     cert: Path
     key: Path
 
 
 def server_files(settings: Settings) -> TlsFiles | None:
-    """Return both files, or None for plain HTTP. Raises UsageError if only one of them is set."""
+    """Return the configured certificate and key files, or None for plain HTTP. Raises UsageError if only one is set."""
     given = {_CERT: settings.tls_cert_file, _KEY: settings.tls_key_file}
     if not any(given.values()):
         return None
@@ -51,7 +51,7 @@ def server_files(settings: Settings) -> TlsFiles | None:
 
 
 def check_files(files: TlsFiles, host: str, now: datetime) -> tuple[str, ...]:
-    """Return warnings about the files, such as an early expiry. Raises UsageError if no server can use them."""
+    """Check a certificate and its key, and return warnings such as imminent expiry. Raises UsageError if unusable."""
     cert = _certificate(files.cert)
     key = _private_key(files.key)
     if _public(cert.public_key()) != _public(key.public_key()):
@@ -78,14 +78,16 @@ def check_files(files: TlsFiles, host: str, now: datetime) -> tuple[str, ...]:
 
 
 def reload(context: ssl.SSLContext, files: TlsFiles, host: str, now: datetime) -> tuple[str, ...]:
-    """Use renewed files for new connections. Returns and raises as `check_files`; after an error the old files stay."""
+    """Load a renewed certificate for new connections, and return its warnings.
+
+    Raises UsageError like `check_files`, in which case the old certificate stays in use.
+    """
     doubts = check_files(files, host, now)
     _load(context, files)
     return doubts
 
 
 def server_context(files: TlsFiles) -> ssl.SSLContext:
-    """Return the context of a server with these files."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     _load(context, files)
     return context
@@ -96,10 +98,10 @@ def _load(context: ssl.SSLContext, files: TlsFiles) -> None:
 
 
 def default_context() -> ssl.SSLContext:
-    """Return a context that trusts the system's authorities, and accepts the same certificates with every Python.
+    """Create an SSL context that trusts the system CAs and behaves the same on every Python version.
 
-    Since 3.13, Python refuses authorities without newer extensions. Many operators made theirs without them, and the
-    engines accept these.
+    Since 3.13, Python rejects CAs that lack newer extensions. Many operators' CAs lack them, and the engines accept
+    those.
     """
     context = ssl.create_default_context()
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
@@ -107,7 +109,7 @@ def default_context() -> ssl.SSLContext:
 
 
 def client_context(settings: Settings) -> ssl.SSLContext:
-    """Return the context of our own clients: they trust the system's authorities and SHARDLIFT_TLS_CA_FILE."""
+    """Create the SSL context for Shardlift's own clients, which trust the system CAs and SHARDLIFT_TLS_CA_FILE."""
     context = default_context()
     if settings.tls_ca_file:
         path = Path(settings.tls_ca_file)

@@ -1,1 +1,1 @@
-"""Stored work: how a request becomes a task, and the one runner of tasks and jobs."""
+"""Persistent background work: the admission of requests as tasks, and the runner for tasks and jobs."""

@@ -1,12 +1,12 @@
-"""From a request to a stored task. Each task but a rollback or a rejection begins here: rules first, then hosts.
+"""Task admission, which turns a request into a stored task. Only rollbacks and rejections bypass it.
 
-1. Verify the repositories, if the task relies on a snapshot. Observe the cluster, ask the rules, and plan. A refusal is
-   the answer, and no host has been changed.
+1. Verify the repositories if the task relies on a snapshot. Observe the cluster, evaluate the rules, and plan. If the
+request is refused here, no host has been changed.
 2. Download, inspect and rehearse, under the cluster lease.
-3. Observe again, ask all rules, and store the task. A refusal tidies the hosts, and stores nothing.
+3. Observe again, evaluate all rules, and store the task. A refusal cleans up the hosts and stores nothing.
 
-If a client cannot wait for step 2, the task is stored with the plan of step 1, and prepares the hosts itself. A
-task with a downtime never is, because its plan depends on what the hosts can keep.
+If the client cannot wait for step 2, the task is stored with the plan from step 1 and prepares the hosts itself. This
+never applies to a full-cluster restart, whose plan depends on whether the hosts can save rollback data.
 """
 
 from __future__ import annotations
@@ -50,14 +50,17 @@ _WISHES = {
 
 
 class Patience:
-    """For how many seconds from now a client waits for its answer. `gone`: whether it has closed its connection."""
+    """The time until which a client waits for its response.
+
+    `seconds` counts from now. `gone` returns whether the client has closed its connection.
+    """
 
     def __init__(self, seconds: float, gone: Callable[[], Awaitable[bool]] | None = None) -> None:
         self.until = asyncio.get_running_loop().time() + seconds
         self._gone = gone
 
     async def require_client(self) -> None:
-        """Raise ShardliftError if the client has given up. It would believe that nothing has begun."""
+        """Raise ShardliftError if the client has disconnected, because it would assume that nothing was started."""
         if self._gone is not None and await self._gone():
             raise ShardliftError(
                 "the client disconnected before the response, so no task was started", remedy="repeat the request"
@@ -67,7 +70,7 @@ class Patience:
 @guarded
 @dataclass(frozen=True)
 class Admission:
-    """Checks what a request intends, and stores it as a task. `activities`: what hosts do for it meanwhile."""
+    """Validates requests and stores them as tasks. `activities` tracks the progress of host preparation."""
 
     store: Store
     leases: Leases
@@ -88,10 +91,11 @@ class Admission:
         patience: Patience | None = None,
         on_check: Callable[[CheckReport], None] = lambda _report: None,
     ) -> Task:
-        """Store a RUNNING task, and return it. Raises RefusedError if a rule forbids it, and BusyError.
+        """Check a request, then store and return a RUNNING task. Raises RefusedError or BusyError.
 
-        `keep`: stores the task together with its job. `lease`: the caller holds it already. `on_check` gets the
-        complete check on which the task is based.
+        `keep`: a callback that stores the task together with its job.
+        `lease`: the cluster lease, if the caller already holds it.
+        `on_check`: receives the complete check on which the task is based.
         """
         require_free(cluster)
         intent = replace(intent, rehearse=intent.installs and intent.rehearse is not False)
@@ -112,7 +116,7 @@ class Admission:
                         on_check(check)
                     if held is not None:
                         held.check()
-                        held.over |= lease is None  # a request that began again now would meet its own task
+                        held.over |= lease is None  # a restarted request would conflict with its own task
                     await (keep or self.store.add_task)(task)
                 return task
 
@@ -121,9 +125,10 @@ class Admission:
 
     @needs(Right.RUN_TASKS)
     async def verify_backups(self, cluster: Cluster, intent: Intent) -> Cluster:
-        """Verify the repositories if the task relies on a snapshot. Return the cluster with the results.
+        """Verify the repositories if the task relies on a snapshot, and return the cluster with the results.
 
-        An upgrade with a downtime relies on one unless its hosts can save rollback data, which is not known yet.
+        An upgrade with a full-cluster restart relies on one unless its hosts can save rollback data, which is not known
+        yet.
         """
         with_downtime = intent.kind is TaskKind.UPGRADING and intent.policy.downtime
         if cluster.busy_with or not (intent.backup_check or intent.snapshot_first or with_downtime):
@@ -134,11 +139,11 @@ class Admission:
 
     @needs(Right.RUN_TASKS)
     async def rehearse(self, cluster: Cluster, image: Image, intent: Intent) -> CheckReport:
-        """Check with a rehearsal: bring the image to the hosts, and remove it again."""
+        """Run a check that includes a rehearsal, staging the image on the hosts and removing it afterwards."""
 
         async def attempt() -> CheckReport:
             async with self._alone_on_hosts(cluster, None) as lease:
-                await require_idle(self.store.database, cluster)  # the end would remove the image of a task
+                await require_idle(self.store.database, cluster)  # the cleanup would remove a task's image
                 try:
                     await self.backend.hosts(cluster).prepare(image)
                     return await check_intent(self.backend, self.clock, cluster, image, intent)
@@ -158,7 +163,10 @@ class Admission:
         lease: Lease | None,
         patience: Patience | None,
     ) -> tuple[Task, CheckReport | None]:
-        """Return the task and its check after steps 2 and 3, or the `draft` of step 1 once the patience has ended."""
+        """Prepare the hosts and check all rules, then return the task and its report.
+
+        If the request deadline passes first, return `draft` as a task that prepares the hosts itself, without a report.
+        """
         check = None
         limit = asyncio.timeout_at(patience.until if patience and draft and not draft.plan.downtime else None)
         new_hosts = {node.name: node.host for node in (draft.plan.nodes if draft else ()) if node.host}
@@ -183,12 +191,12 @@ class Admission:
         return task, check
 
     def _alone_on_hosts(self, cluster: Cluster, lease: Lease | None) -> AbstractAsyncContextManager[Lease | None]:
-        """Let no other request prepare hosts over SSH at the same time: it would remove what this one has brought."""
+        """Take the cluster lease if needed, so that a concurrent request cannot remove packages staged over SSH."""
         takes = lease is None and self.backend.hosts(cluster).inspects
         return self.leases.held(cluster.id) if takes else nullcontext(lease)
 
     async def _tidy_hosts(self, cluster: Cluster, lease: Lease | None) -> None:
-        """Remove the image from hosts over SSH, unless a task has begun that needs it, or the lease is in doubt."""
+        """Remove the staged image from SSH hosts, unless a new task needs it or the lease may have been lost."""
         if lease is None or not self.backend.hosts(cluster).inspects:
             return
         with suppress(BusyError, DriverError):
@@ -197,7 +205,7 @@ class Admission:
                 await self.backend.hosts(cluster).tidy(key="no-task")
 
     def _task(self, cluster: Cluster, intent: Intent, report: CheckReport, rule_input: RuleInput) -> Task:
-        """Return the new task. Raises RefusedError if a rule forbids it."""
+        """Create a task from a check report. Raises RefusedError if a rule blocks it."""
         plan = required_plan(cluster, rule_input.image, report, intent.kind)
         if intent.needs_batches and len(plan.batches) == len(plan.nodes) > 1:
             raise UsageError(
@@ -232,12 +240,12 @@ class Admission:
 
 
 def _folded(warnings: Iterable[Finding]) -> tuple[Finding, ...]:
-    """Return the warnings to store. A large cluster can have the same one for thousands of indices."""
+    """Collapse repeated warnings for storage, because the same one can apply to thousands of indices."""
     return tuple(map(Finding.from_dict, folded((one.as_dict() for one in warnings), "`shardlift check --json`")))
 
 
 def required_plan(cluster: Cluster, image: Image, report: CheckReport, kind: TaskKind) -> Plan:
-    """Return the plan. Raises RefusedError if a rule forbids it."""
+    """Return the check report's plan, or raise RefusedError if a rule blocks it."""
     if report.plan is None:
         wish = _WISHES[kind].format(image=image.reference)
         remedy = "; ".join(dict.fromkeys(finding.remedy for finding in report.blocking))

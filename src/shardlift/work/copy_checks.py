@@ -12,9 +12,10 @@ from shardlift.planning.paths.copy_evidence import CopyObstacle, find_filter_obs
 
 
 async def find_copy_obstacles(indices: Indices, bodies: Sequence[IndexBody]) -> dict[str, CopyObstacle]:
-    """Return the obstacles that a plan should show, by index name.
+    """Return the problems that would prevent copying the indices, by index name.
 
-    To keep a plan of many indices fast, this searches only those with names like a plugin's. The rebuild checks each.
+    To keep planning fast with many indices, only those with plugin-like names are searched. The rebuild itself checks
+    every index.
     """
     if not bodies:
         return {}
@@ -30,7 +31,7 @@ async def find_copy_obstacles(indices: Indices, bodies: Sequence[IndexBody]) -> 
 
 
 async def check_visibility(indices: Indices, index: IndexBody) -> CopyObstacle | None:
-    """Return an obstacle if the account can read nothing of the index. No role reveals a protected index."""
+    """Return an obstacle if the account cannot read any of the index. Roles do not show that an index is protected."""
     visible = await indices.count(index.name)
     stored = await indices.count_stored(index.name, index.primaries)
     if stored and not visible:  # a client may have just added the first document

@@ -1,4 +1,4 @@
-"""What the stages of a job work with."""
+"""The context shared by the stages of a job."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ from shardlift.work.comparison.private import Private
 from shardlift.work.snapshots import Snapshots
 
 AGAIN_S = 30.0
-"""After so long, a blocked hop is tried again."""
+"""Seconds before a blocked hop is retried."""
 AFTER_FAILURE_S = 3600.0
-"""The same after work that has cost the hosts or the cluster much, such as a failed rehearsal."""
+"""Seconds before a retry of work that is expensive for the hosts or the cluster, such as a failed rehearsal."""
 
 
 @dataclass(frozen=True, slots=True)
 class JobContext:
-    """One cluster under its lease, as a job sees it."""
+    """Everything that a job needs to operate on a cluster while it holds the cluster lease."""
 
     cluster: Cluster
     journal: JobJournal
@@ -36,18 +36,18 @@ class JobContext:
         return self.admission.clock.now() + timedelta(seconds=seconds)
 
     def next_image(self, job: Job) -> Image | None:
-        """Return the image of the hop that is to begin. None after the last one."""
+        """Return the image of the next hop, or None if all hops have started."""
         left = job.images[len(job.task_ids) :]
         return self.admission.backend.target(self.cluster, left[0]) if left else None
 
     def blocked(self, image: Image, reason: str, again_s: float, **evidence: object) -> Wait:
-        """Return the wait of a hop that needs a person."""
+        """Build the wait status of a hop that is blocked until an operator acts."""
         names = {"cluster": self.cluster.name, "image": image.reference}
         evidence |= {"commands": list(commands)} if (commands := get_commands(reason)) else {}
         return Wait(WaitKind.HOP_BLOCKED, reason, names | evidence, self.in_s(again_s))
 
     async def unless_aborted(self, job: Job) -> None:
-        """Raise AbortedError if someone has aborted the job since the runner read it."""
+        """Raise AbortedError if the job was aborted after the runner loaded it."""
         now = await self.jobs.get(job.id)
         if now is None or now.aborting:
             raise AbortedError("an operator aborted the job")

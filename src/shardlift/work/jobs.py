@@ -1,7 +1,7 @@
 """Advances a job through its stages, under the cluster lease.
 
-A stage returns None if it has nothing left to do, and otherwise why the job waits. It first checks whether its work is
-done, so a job stores no position, and may begin again at its first stage at any time.
+A stage returns None when it is done, and otherwise the reason why the job has to wait. Each stage first checks whether
+its work is already done, so a job stores no position and can restart from its first stage at any time.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ _log = structlog.get_logger(__name__)
 
 @dataclass(frozen=True)
 class Jobs:
-    """The jobs of these `kinds`, for a runner. It also ends an aborted job of another kind."""
+    """Advances jobs of the given `kinds` for a runner, and also ends aborted jobs of any other kind."""
 
     kinds: frozenset[JobKind]
     stored: JobStore
@@ -68,14 +68,14 @@ class Jobs:
             return await self._give_up(ctx, job)
         except (FencedError, StoreError):
             raise
-        except Exception as failure:  # noqa: BLE001  (the job must say what has happened, and not repeat it at once)
+        except Exception as failure:  # noqa: BLE001  (the job must report any error, and not retry immediately)
             return await self._fail(ctx, job, failure)
-        if len(job.task_ids) == len(job.images):  # otherwise the next hop has just begun
+        if len(job.task_ids) == len(job.images):  # otherwise the next hop has just started
             await _end(ctx, job, JobStatus.SUCCESS)
         return None
 
     async def _fail(self, ctx: JobContext, job: Job, failure: Exception) -> None:
-        """End the job. An upgrade path tries again, because only a person ends it."""
+        """Fail the job, or schedule a retry if it is an upgrade path, which only an operator can end."""
         if isinstance(failure, ShardliftError):
             error = failure
         else:
@@ -84,19 +84,22 @@ class Jobs:
             error = ShardliftError(message, remedy="check the log, and report the error")
         if job.kind is JobKind.UPGRADE:
             return await _wait(ctx, job, Wait(WaitKind.OTHER, error.message, until=ctx.in_s(AGAIN_S)))
-        await self._record(job, error.code)  # first, because a command ends as soon as it sees the failure
+        await self._record(job, error.code)  # first, because a command exits as soon as it sees the failure
         await ctx.journal.job_failed(job.id, error.as_dict())
         return await self._give_up(ctx, replace(job, error=error.as_dict()))
 
     async def _give_up(self, ctx: JobContext, job: Job) -> None:
-        """End the job once all its indices accept writes. If the cluster refuses that, the runner tries again."""
+        """Clean up and end a failed or aborted job.
+
+        It ends only once all its indices accept writes again. If the cluster refuses that, the runner retries.
+        """
         await (remove_sandbox if job.kind is JobKind.COMPARE else give_up_rebuilds)(ctx, job)
         if not job.error:
             await self._record(job, ShardliftError.code)
         await _end(ctx, job, JobStatus.FAILED if job.error else JobStatus.ABORTED)
 
     async def _record(self, job: Job, code: str) -> None:
-        """Add the failure to the audit log, which has the request already."""
+        """Record the job's failure in the audit log, which already contains the request."""
         if job.act:
             await self.audit.record(Act(**job.act), FAILED, code)
 

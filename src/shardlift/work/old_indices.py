@@ -1,7 +1,7 @@
-"""Indices that a newer release cannot open: which ones they are, and the stages that rebuild them.
+"""Detection of indices that a newer release cannot open, and the job stages that rebuild them.
 
-A job records its indices before the first one changes. So after a crash or an abort, the runner knows which index may
-refuse writes.
+A job records its indices before it changes the first one, so after a crash or an abort the runner knows which may still
+have a write block.
 """
 
 from __future__ import annotations
@@ -29,9 +29,9 @@ _log = structlog.get_logger(__name__)
 
 
 async def find_old_indices(backend: Backend, cluster: Cluster, image: Image) -> ReindexPlan:
-    """Return the indices that the image cannot open. Changes nothing.
+    """Plan the rebuild of the indices that the target image cannot open, without changing anything.
 
-    Raises RefusedError if new indices on the present version would not help, and EngineError.
+    Raises RefusedError if rebuilding them on the current version would not help, and EngineError.
     """
     async with backend.engine(cluster) as engine:
         seen = await engine.observe()
@@ -57,7 +57,7 @@ async def find_old_indices(backend: Backend, cluster: Cluster, image: Image) -> 
 
 
 async def find_not_in_snapshot(backend: Backend, cluster: Cluster, names: Sequence[str]) -> tuple[str, ...] | None:
-    """Return those of these indices that have no backup, or None if that is unknown. Reads every repository."""
+    """Return the given indices that have no backup, or None if that is unknown. Reads every repository."""
     if not names:
         return ()
     async with backend.engine(cluster) as engine:
@@ -66,14 +66,15 @@ async def find_not_in_snapshot(backend: Backend, cluster: Cluster, names: Sequen
 
 
 async def rebuild_indices(ctx: JobContext, job: Job) -> None:
-    """The one stage of a REINDEX job. May run twice: an index that is done is gone under its old name."""
+    """Rebuild the indices of a REINDEX job. May run twice: a finished index no longer exists under its old name."""
     await _rebuild(ctx, job, job.rebuilds, lambda progress: ctx.journal.job_progress(job.id, progress))
 
 
 async def old_indices(ctx: JobContext, job: Job) -> Wait | None:
-    """Rebuild what the next hop cannot open, if the job may, and if nothing else forbids that hop.
+    """Rebuild the indices that the next hop cannot open, if the job allows it and nothing else blocks the hop.
 
-    Checks first: whether it had begun. Then it asks no rule, because a half-built index makes others block.
+    Checks first: whether the rebuild has already started. If so, the rules are skipped, because a half-built index
+    makes some of them block.
     """
     if not job.request.reindex or (image := ctx.next_image(job)) is None:
         return None
@@ -102,7 +103,7 @@ async def old_indices(ctx: JobContext, job: Job) -> Wait | None:
 
 
 async def give_up_rebuilds(ctx: JobContext, job: Job) -> None:
-    """Allow writes to each index that the job has left half-built. Raises if the cluster does not let it."""
+    """Re-enable writes on each index whose rebuild the job left unfinished. Raises if the cluster refuses."""
     now = await ctx.jobs.get(job.id)
     if now is None or not now.rebuilds:
         return
@@ -114,9 +115,12 @@ async def give_up_rebuilds(ctx: JobContext, job: Job) -> None:
 
 
 async def _only_obstacles(ctx: JobContext, job: Job, image: Image) -> tuple[Rebuild, ...]:
-    """Return the indices to rebuild if only they block the hop. Otherwise none, and the next stage says why."""
+    """Return the indices to rebuild if they are the only thing that blocks the hop.
+
+    Otherwise return none, and let a later stage report the reason.
+    """
     backend = ctx.admission.backend
-    intent = upgrade_intent(ctx.cluster, job.request, snapshot_first=job.request.snapshot)  # one can follow
+    intent = upgrade_intent(ctx.cluster, job.request, snapshot_first=job.request.snapshot)  # it can be taken later
     try:
         report, _ = await check_before_hosts(backend, ctx.admission.clock, ctx.cluster, image, intent)
         if {one.rule for one in report.blocking} == {"index_compatible"}:
@@ -129,7 +133,7 @@ async def _only_obstacles(ctx: JobContext, job: Job, image: Image) -> tuple[Rebu
 async def _rebuild(
     ctx: JobContext, job: Job, rebuilds: Sequence[Rebuild], report: Callable[[Mapping[str, object]], Awaitable[None]]
 ) -> None:
-    """Rebuild one index after the other. If one fails, the others still follow, and its error comes at the end."""
+    """Rebuild the indices one at a time, continuing after a failure and raising the error at the end."""
     backend, lease = ctx.admission.backend, ctx.journal.lease
     progress: dict[str, object] = {}
     said: dict[str, object] = {}
@@ -151,7 +155,7 @@ async def _rebuild(
                     _log.warning("index not rebuilt", cluster=ctx.cluster.name, index=one.index, error=error.message)
                     failures.append(error)
                     if isinstance(error, EngineError) and error.status is None:
-                        break  # no node answers
+                        break  # no node is responding
 
     async def tick() -> None:
         await ctx.unless_aborted(job)

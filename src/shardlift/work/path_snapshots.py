@@ -1,6 +1,6 @@
-"""The snapshots of an upgrade path with `snapshot`: one before the first hop, and one whenever a hop needs another.
+"""Snapshots for an upgrade path with the `snapshot` option: one before the first hop, and more as hops need them.
 
-Their names follow from the job, so a crash never causes a second snapshot for the same purpose.
+Their names are derived from the job, so a crash never causes a duplicate snapshot.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ async def finish_hop_snapshot(ctx: JobContext, job: Job) -> Wait | None:
 
 
 async def start_missing_snapshot(ctx: JobContext, job: Job, image: Image, refusal: ShardliftError) -> Wait | None:
-    """Start a snapshot if the hop was only refused because an index is in none, such as a rebuilt one."""
+    """Start a snapshot if the hop was refused only because an index, such as a rebuilt one, has no backup."""
     findings = refusal.findings if isinstance(refusal, RefusedError) else ()
     blocking = {one.rule for one in findings if one.severity is Severity.BLOCK}
     if not (_may_need_more(job) and blocking and blocking <= _SNAPSHOT_RULES):
@@ -64,7 +64,7 @@ async def _list_taken(ctx: JobContext, job: Job) -> list[str]:
 
 
 def _wait_for_window(ctx: JobContext, job: Job) -> Wait | None:
-    """A snapshot that is taken now would be old when the maintenance window opens."""
+    """Return a wait status if the maintenance window is closed, because a snapshot taken now would be outdated."""
     now = ctx.in_s(0)
     opens = next_opening(job.request.policy.windows, now)
     if opens <= now:

@@ -1,15 +1,15 @@
-"""Builds one index after the other again, so that a newer version can open it.
+"""Rebuilds indices one at a time, so that a newer version can open them.
 
-The state is in the cluster, so any process can continue after a crash:
+All state is in the cluster, so any process can continue after a crash:
 
-1. Shardlift checks that the account can read all of the old index, and can remove a write block.
-2. It creates the new index. Its mapping says which old index it replaces.
-3. It blocks writes to the old index, and lets the engine copy the documents.
-4. It checks the account again, and compares the shard statistics, which no security filter changes.
-5. One request deletes the old index and gives its name to the new one.
+1. Check that the account can read all of the old index, and can remove a write block.
+2. Create the new index. Its mapping records which old index it replaces.
+3. Block writes to the old index, and have the engine copy the documents.
+4. Check the account again, and compare the shard statistics, which security filters do not affect.
+5. Delete the old index and give its name to the new one, in a single request.
 
-A new index whose old one has no write block may lack newer documents, so Shardlift deletes it and begins again. The
-same applies to a copy that an earlier release began, because it may hold filtered documents.
+If the old index has no write block, the new one may lack recent documents, so Shardlift deletes it and starts over. The
+same applies to a copy that an earlier release started, because it may hold filtered documents.
 """
 
 from __future__ import annotations
@@ -56,17 +56,18 @@ Report = Callable[[int, int], None]
 _log = structlog.get_logger(__name__)
 
 _LOOK_S = 2.0
-_LOAD_LOOKS = 5  # looks between two readings of the load
+_LOAD_LOOKS = 5
 _TRIES = 3
-_PATIENCE_S = 120.0  # for a cluster that does not answer for a while
+_PATIENCE_S = 120.0  # for a temporarily unreachable cluster
 _REPLICAS_S = 1800.0
 _SNAPSHOT_S = 7200.0
 
 
 class Reindexing:
-    """Builds indices again. `check` raises FencedError once this process may not act on the cluster any more.
+    """Rebuilds an index by reindexing it into a new one, which then takes its name.
 
-    `report` receives how many documents of the present index are copied, and how many it has.
+    `check` raises FencedError once this process has lost the cluster lease. `report` receives the copied and total
+    document counts of the current index.
     """
 
     def __init__(self, engine: Engine, clock: Clock, check: Callable[[], None], report: Report) -> None:
@@ -79,14 +80,14 @@ class Reindexing:
 
     @property
     def _act(self) -> Indices:
-        """The calls that change something."""
+        """The index API for requests that make changes. Each access checks the cluster lease."""
         self._check()
         return self._engine.indices
 
     async def rebuild(self, wanted: Rebuild) -> None:
-        """Build the index again, or continue where an earlier process was killed. Does nothing if it is done.
+        """Rebuild an index, or resume an interrupted rebuild. Does nothing if it is already done.
 
-        After a failure or a cancellation, the old index is as before, and the new one is gone.
+        After a failure or a cancellation, the old index is unchanged and the new one is deleted.
         """
         old = await self._patiently(lambda: self._engine.indices.read(wanted.index))
         if old is None:
@@ -100,7 +101,7 @@ class Reindexing:
                 await self._verify_copy(old, new.name)
             await self._act.delete(old.name)  # the process was killed between the last two steps
             return
-        blocked = old.blocked if new is None else bool(mark_of(new).get("blocked"))  # by a person, before we began
+        blocked = old.blocked if new is None else bool(mark_of(new).get("blocked"))  # a block that the user set
         try:
             await self._require_access(old)
             if new is not None and not mark_of(new).get("unfiltered"):
@@ -118,19 +119,19 @@ class Reindexing:
             raise ShardliftError(f"{error.message}; {left.message}", remedy=left.remedy) from error
 
     async def give_up(self, wanted: Rebuild) -> None:
-        """Leave the index as it was before, if a process has left it half-built. Raises if that fails."""
+        """Restore an index to its original state if its rebuild was left unfinished. Raises if that fails."""
         new = None if wanted.new is None else await self._engine.indices.read(wanted.new)
         old = None if new is None else await self._engine.indices.read(wanted.index)
         if old is None or new is None or not replaces(new, old):
             return
-        if new.data_stream is not None and old.data_stream is None:  # clients use the new one already
+        if new.data_stream is not None and old.data_stream is None:  # clients already use the new index
             if mark_of(new).get("unfiltered"):
                 await self._act.delete(old.name)
         elif error := await self._undo(old.name, new.name, blocked=bool(mark_of(new).get("blocked"))):
             raise error
 
     async def _begun(self, old: IndexBody, name: str) -> IndexBody | None:
-        """Return the new index that an earlier process has made, if it can be used. Deletes one that cannot."""
+        """Return the new index that an earlier process created, if it is still usable. Otherwise delete it."""
         new = await self._engine.indices.read(name)
         if new is None:
             return None
@@ -167,7 +168,7 @@ class Reindexing:
         _refuse(old, await self._patiently(lambda: check_visibility(self._engine.indices, old)))
 
     async def _verify_copy(self, old: IndexBody, new: str) -> None:
-        """Raise unless the copy is complete, by evidence that does not pass through the account's filters."""
+        """Raise unless the copy is complete, using shard statistics that the account's filters cannot affect."""
         await self._require_readable(old)  # the account's roles may have changed during the copy
         indices = self._engine.indices
         stored = await self._patiently(lambda: indices.count_stored(old.name, old.primaries))
@@ -180,7 +181,8 @@ class Reindexing:
             )
 
     async def _create(self, old: IndexBody, new: str) -> None:
-        # Clients go on in an index of the engine's own. If its name followed from ours, it would fit no template.
+        # Roll over first, so that clients write to an index that the engine names. A name derived from ours would match
+        # no template.
         name = rollover_alias(old)
         if old.data_stream is not None and await self._engine.indices.write_index(old.data_stream) == old.name:
             name = old.data_stream
@@ -200,9 +202,9 @@ class Reindexing:
             await self._act.put_settings(new, settings)
 
     async def _exchange(self, old: IndexBody, new: str, *, blocked: bool) -> None:
-        """Fill the new index, and let it replace the old one. `blocked`: nobody may write to the new one either."""
+        """Copy the documents and replace the old index. If `blocked`, the new index gets a write block too."""
         await self._neutralize_templates(new)
-        # Also after a crash, or if a person has set the block: earlier writes may still be under way.
+        # Do this even after a crash, or if an operator set the block, because earlier writes may still be in flight.
         await self._patiently(lambda: self._act.block_writes(old.name))
         await self._fill(old.name, new)
         await self._replicated(old.name, new)
@@ -223,9 +225,9 @@ class Reindexing:
         _log.info("index rebuilt", index=old.name, new=new)
 
     async def _take_over(self, old: IndexBody, new: str) -> None:
-        """Let the new index replace the old one. While a snapshot reads the old one, the engine refuses that."""
+        """Replace the old index with the new one, retrying while a running snapshot prevents it."""
         end_s = self._clock.elapsed_s() + _SNAPSHOT_S
-        while True:  # ends by the clock
+        while True:  # bounded by the deadline
             overdue = self._clock.elapsed_s() >= end_s
             try:
                 if old.data_stream is None:
@@ -244,13 +246,13 @@ class Reindexing:
                 return
 
     async def _replaced(self, old: IndexBody, new: str) -> bool:
-        """Return whether the engine has done the exchange. Its answer may have been lost."""
+        """Return whether the engine has swapped the indices, in case its response was lost."""
         left = await self._patiently(lambda: self._engine.indices.read(old.name))
         found = await self._patiently(lambda: self._engine.indices.read(new))
         return found is not None and (left is None or (old.data_stream is not None and left.data_stream is None))
 
     async def _fill(self, old: str, new: str) -> None:
-        """Copy documents until both indices have the same number. Nobody writes to the old one meanwhile."""
+        """Reindex until both indices have the same document count. Writes to the old index must be blocked."""
         total = await self._patiently(lambda: self._engine.indices.count(old))
         copied, failure = 0, ""
         task = await self._patiently(lambda: self._engine.indices.find_reindex(new))
@@ -271,9 +273,9 @@ class Reindexing:
         )
 
     async def _follow(self, task: str) -> str:
-        """Wait for the end of the task, and adapt its speed to the load. Return why it failed, or nothing."""
+        """Wait for a reindex task, throttling it by cluster load. Returns its error, or an empty string."""
         looks = 0
-        while True:  # the engine ends each task
+        while True:  # every reindex task ends eventually
             seen = await self._patiently(lambda: self._engine.indices.reindex_task(task))
             self._report(seen.copied, seen.total)
             if not seen.running:
@@ -295,7 +297,7 @@ class Reindexing:
     async def _replicated(self, old: str, new: str) -> None:
         """Wait until each shard of the new index has as many started copies as that of the old one."""
         end_s = self._clock.elapsed_s() + _REPLICAS_S
-        while True:  # ends by the clock
+        while True:  # bounded by the deadline
             overdue = self._clock.elapsed_s() >= end_s
             copies = Counter(copy.group for copy in await self._patiently(self._engine.shards) if copy.serving)
             if all(copies[new, shard] >= count for (index, shard), count in copies.items() if index == old):
@@ -308,9 +310,9 @@ class Reindexing:
             await self._clock.sleep(_LOOK_S)
 
     async def _undo(self, old: str, new: str, *, blocked: bool) -> ShardliftError | None:
-        """Allow writes to the old index again, and delete the new one. Does nothing if the exchange is done.
+        """Unblock writes to the old index and delete the new one, unless they were already swapped.
 
-        Returns why that failed. Then the next attempt continues.
+        Returns the error if that fails, in which case the next attempt continues.
         """
         try:
             await self._discard_copy(old, new, blocked=blocked)
@@ -335,18 +337,18 @@ class Reindexing:
             await self._remove(new)
 
     async def _remove(self, new: str) -> None:
-        """Delete an incomplete new index. A task that still copies would create it again, so that ends first."""
+        """Delete an incomplete new index, first canceling any reindex task that would recreate it."""
         while task := await self._patiently(
             lambda: self._engine.indices.find_reindex(new)
-        ):  # the engine ends each task
+        ):  # every reindex task ends eventually
             await self._act.cancel_reindex(task)
             await self._clock.sleep(_LOOK_S)
         await self._patiently(lambda: self._act.delete(new))
 
     async def _patiently(self, ask: Callable[[], Awaitable[T]]) -> T:
-        """Repeat a call while no node answers, for two minutes. Any other error is final."""
+        """Retry a request for up to two minutes while the cluster is unavailable. Other errors are raised."""
         end_s = self._clock.elapsed_s() + _PATIENCE_S
-        while True:  # ends by the clock
+        while True:  # bounded by the deadline
             overdue = self._clock.elapsed_s() >= end_s
             try:
                 return await ask()

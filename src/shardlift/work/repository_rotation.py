@@ -1,4 +1,4 @@
-"""Points repositories that a rollback affected at an empty subdirectory. No snapshot is deleted.
+"""Rotation of snapshot repositories to an empty subdirectory after a rollback. No snapshot is deleted.
 
 A repository keeps its name, so SLM, SM and Shardlift's own schedule need no change.
 """
@@ -22,7 +22,10 @@ _PATH_SETTING = {"fs": "location", "hdfs": "path", "s3": "base_path", "gcs": "ba
 
 @dataclass(frozen=True, slots=True)
 class Rotation:
-    """`repository` now writes to `location`. Its earlier snapshots are in the read-only repository `archive`."""
+    """The result of rotating a snapshot repository.
+
+    `repository` now writes to `location`. Its earlier snapshots are in the read-only repository `archive`.
+    """
 
     repository: str
     location: str
@@ -30,7 +33,10 @@ class Rotation:
 
 
 async def rotate_repositories(engine: Engine, journal: WayBackJournal) -> tuple[Rotation, ...]:
-    """Rotate each affected repository. Safe to repeat. Raises RefusedError, after the others, if one cannot rotate."""
+    """Move each repository affected by a rollback to an empty location. Safe to repeat.
+
+    If one cannot be rotated, RefusedError is raised after the others are done.
+    """
     if not (histories := await journal.abandoned()):
         return ()
     history = histories[-1]

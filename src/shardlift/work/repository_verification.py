@@ -33,7 +33,7 @@ class RepositoryVerifier:
     engine: Engine
 
     async def verify(self, repository: str, location: str) -> VerificationResult:
-        """Verify one writable repository. Return the recorded result, which keeps a failure until one passes."""
+        """Verify a writable repository and return the recorded result. A failure stays until a later run passes."""
         result = VerificationResult(location, self.clock.now())
         snapshots: tuple[SnapshotSeen, ...] = ()
         try:

@@ -36,13 +36,15 @@ from shardlift.text.remedy import advise
 _POLICIES = (ObjectKind.ILM_POLICY, ObjectKind.ISM_POLICY)
 _FIRST_TYPELESS = Version(7, 0, 0)
 
-Names = Mapping[str, str]  # the new names by the old ones
+Names = Mapping[str, str]  # maps old names to new names
 
 
 @dataclass
 class Completion:
-    """`saved`: None for a snapshot that Shardlift did not take. `oldest`: the target's oldest node.
+    """Recreates the policies, templates, pipelines, scripts and aliases that restored indices need.
 
+    `saved`: the objects saved with the snapshot; None if Shardlift did not take it.
+    `oldest`: the target's node with the oldest version.
     `elsewhere`: the snapshot may come from a different cluster.
     """
 
@@ -58,7 +60,10 @@ class Completion:
     _suspended: list[Suspension] = field(default_factory=list)
 
     async def run(self, plan: RestorePlan, contents: Contents, now: datetime, *, everything: bool) -> RestoreReport:
-        """`everything`: create all missing objects, not only those that the restored indices need."""
+        """Create the missing cluster objects, and return a report.
+
+        `everything`: create all missing objects, not only those that the restored indices need.
+        """
         saved = self.saved or ClusterObjects()
         try:
             current = await self.engine.objects.read(self.oldest.engine)
@@ -95,7 +100,10 @@ class Completion:
         )
 
     async def _find_existing(self, contents: Contents, current: ClusterObjects) -> tuple[Names, Names]:
-        """Like `_planned`, for a restore without indices: those of the snapshot that the target already has."""
+        """Return the snapshot's indices and data streams that the target already has.
+
+        This replaces `_planned` for a restore without indices, and returns the same structure.
+        """
         existing = {*contents.indices, *contents.data_streams} & {*current.indices, *current.data_streams}
         backing = {index for members in current.data_streams.values() for index in members}
         own = {name: name for name in sorted(existing) if name in backing or not name.startswith(SYSTEM)}
@@ -103,7 +111,7 @@ class Completion:
         return own, {one.index: one.index for one in seen.restored if one.snapshot == self.snapshot}
 
     async def _suspend(self, one: Assignment) -> bool:
-        """Return whether the policy can no longer delete the index."""
+        """Detach a lifecycle policy so that it cannot delete the restored index. Returns whether that succeeded."""
 
         async def suspend() -> None:
             if one.kind is ObjectKind.ILM_POLICY:

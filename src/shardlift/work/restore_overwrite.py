@@ -1,4 +1,4 @@
-"""Safeguards for a restore that replaces something: confirmation, safety snapshot, and closing instead of deleting."""
+"""Safeguards for a restore that overwrites data: confirmation, a safety snapshot, and closing instead of deleting."""
 
 from __future__ import annotations
 
@@ -46,7 +46,11 @@ def list_safety_warnings(snapshot: Snapshot | None) -> tuple[str, ...]:
 
 @dataclass(frozen=True, slots=True)
 class SafetyResult:
-    """`snapshot`: None if none was taken. `unsaved`: the replaced indices that cannot be restored from it."""
+    """The result of taking a safety snapshot.
+
+    `snapshot`: None if none was taken.
+    `unsaved`: the replaced indices that cannot be restored from it.
+    """
 
     snapshot: Snapshot | None = None
     unsaved: tuple[str, ...] = ()
@@ -54,7 +58,10 @@ class SafetyResult:
 
 @dataclass(frozen=True)
 class Overwrite:
-    """`taken` and `streams`: the target's names and data streams before the restore."""
+    """Protects the data that a restore is about to replace.
+
+    `taken` and `streams`: the names in use and the data streams on the target before the restore.
+    """
 
     snapshots: Snapshots
     clock: Clock
@@ -66,9 +73,9 @@ class Overwrite:
     streams: Mapping[str, Sequence[str]]
 
     async def prepare(self, confirm: str, patience: Patience | None, warnings: Sequence[str]) -> SafetyResult:
-        """Check the confirmation, then snapshot what will be replaced.
+        """Check the confirmation, then take a snapshot of the data that will be replaced.
 
-        `warnings`: about the snapshot to restore. The operator sees them before confirming.
+        `warnings` concern the snapshot to restore, and are shown to the operator before confirming.
         """
         if not self.plan.overwrites:
             return SafetyResult()
@@ -129,7 +136,7 @@ class Overwrite:
             raise
 
     async def wait_for_login(self) -> None:
-        """Wait a minute at most. While the security index is being restored, the cluster rejects its native users."""
+        """Wait up to a minute for the security index to be restored, because native users are rejected until then."""
         deadline = Deadline(_LOGIN_TIMEOUT_S, self.clock.elapsed_s)
         while SECURITY_FEATURE in self.plan.feature_states and not deadline.missed():
             with suppress(EngineError):
@@ -186,7 +193,7 @@ class Overwrite:
         return Contents(()) if snapshot.state is SnapshotState.FAILED else contents
 
     def _is_new_cluster(self) -> bool:
-        """Return whether it has no user data. Such a cluster often has only a read-only repository."""
+        """Return whether the target cluster has no user data. Such a cluster often has only a read-only repository."""
         names = [name for name, kind in self.taken.items() if kind is not NameKind.ALIAS]
         return not self.plan.replaced and all(name.startswith((*SYSTEM, AUDIT_LOG)) for name in names)
 

@@ -1,6 +1,7 @@
-"""Restores of snapshots: into the same cluster, or into another one of its project.
+"""Snapshot restores into the same cluster or another cluster of the project.
 
-The engine copies the shards, and alone knows the progress. So Shardlift stores no restore, and its end stops none.
+The engine copies the shards and tracks the progress. Shardlift stores no restore state, so a restore continues if
+Shardlift exits.
 """
 
 from __future__ import annotations
@@ -59,7 +60,7 @@ _FIRST_FEATURES_ONLY = Version(8, 0, 0)
 
 
 class RestoreStatus(StrEnum):
-    """A restore has FAILED once no other shard is left than those that never start."""
+    """The status of a restore. It is FAILED once all remaining shards have failed permanently."""
 
     RUNNING = "RUNNING"
     SUCCESS = "SUCCESS"
@@ -68,7 +69,7 @@ class RestoreStatus(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Begun:
-    """A restore that the engine has accepted. `safety_snapshot`: contains what it replaces, except `unsaved`."""
+    """A restore that the engine has accepted. `safety_snapshot` contains the replaced data, except for `unsaved`."""
 
     snapshot: str
     target: Cluster
@@ -86,7 +87,7 @@ class Begun:
 
 @dataclass(frozen=True, slots=True)
 class Standing:
-    """The indices of a cluster that come from one snapshot."""
+    """The progress of the indices that a cluster has restored, or is restoring, from one snapshot."""
 
     snapshot: str
     indices: tuple[IndexRestore, ...]
@@ -99,14 +100,18 @@ class Standing:
 
     @property
     def started_at(self) -> datetime | None:
-        """When the newest of its indices began, None if none has."""
+        """The start time of the most recently started index restore, or None if none has started."""
         newest = max(one.started_at_ms for one in self.indices)
         return datetime.fromtimestamp(newest / 1000, UTC) if newest else None
 
 
 @dataclass(frozen=True, slots=True)
 class Standings:
-    """`restores`: the unfinished ones first, then the newest. `indices`: all that the cluster has."""
+    """All restores into a cluster.
+
+    `restores`: unfinished ones first, then newest first.
+    `indices`: all indices of the cluster.
+    """
 
     restores: tuple[Standing, ...]
     indices: tuple[str, ...]
@@ -114,7 +119,7 @@ class Standings:
 
 @guarded
 class Restores:
-    """The restores of all clusters. `held` takes a cluster's lease."""
+    """Starts and monitors snapshot restores on any cluster. `held` acquires a cluster's lease."""
 
     def __init__(
         self,
@@ -135,7 +140,7 @@ class Restores:
 
     @needs(Right.READ)
     async def standings(self, cluster: Cluster) -> Standings:
-        """Return how the restores into this cluster stand, whoever has begun them. Raises EngineError."""
+        """Return the status of all restores into the cluster, whoever started them. Raises EngineError."""
         async with self._backend.engine(cluster) as engine:
             seen = await engine.restores.seen()
             failed = any(one.node_id for one in seen.restored)
@@ -154,11 +159,14 @@ class Restores:
         options: RestoreOptions | None = None,
         patience: Patience | None = None,
     ) -> Begun:
-        """Start to restore a snapshot, given by id or name, and return while the engine copies its shards.
+        """Start restoring a snapshot, given by ID or name, without waiting for its shards to be copied.
 
-        `into`: another cluster of the project. `indices`: names and patterns joined by commas; all by default.
-        `patience`: how long the safety snapshot may take. Raises UsageError, NotFoundError, BusyError while a task runs
-        on the target, NotPermittedError, RefusedError and EngineError.
+        `into`: a different cluster of the project.
+        `indices`: comma-separated names and patterns; all by default.
+        `patience`: the deadline for the safety snapshot.
+
+        Raises UsageError, NotFoundError, BusyError while a task runs on the target, NotPermittedError, RefusedError and
+        EngineError.
         """
         note("snapshot.restore", project_id=source.project_id, cluster_id=source.id)
         options, indices = options or RestoreOptions(), ",".join(listed(indices))
@@ -232,7 +240,7 @@ class Restores:
         return repository, snapshot
 
     async def _saved_objects(self, source: Cluster, snapshot: SnapshotSeen) -> tuple[ClusterObjects | None, list[str]]:
-        """Return what Shardlift saved with the snapshot, and the warnings about the snapshot."""
+        """Return the cluster objects that were saved with the snapshot, and any warnings about it."""
         unsafe = "this snapshot is unsafe after a rollback: it may fail to restore, or contain discarded documents"
         warnings = [unsafe] if snapshot.unsafe else []
         if snapshot.verification is VerificationStatus.FAILED:
@@ -244,7 +252,7 @@ class Restores:
 
 
 async def _uninterrupted(work: Coroutine[object, object, Begun]) -> Begun:
-    """Finish the work before a cancellation takes effect, unless there is a second one."""
+    """Run a coroutine to completion even if the caller is canceled. A second cancellation interrupts it."""
     task = asyncio.ensure_future(work)
     try:
         return await asyncio.shield(task)
@@ -255,7 +263,7 @@ async def _uninterrupted(work: Coroutine[object, object, Begun]) -> Begun:
 
 
 def renaming_of(template: str) -> Renaming:
-    """Return the renaming for a text such as `restored-*`. Raises UsageError."""
+    """Parse an index rename template such as `restored-*`. Raises UsageError if it is invalid."""
     try:
         return Renaming.of_template(template)
     except WrongValueError as error:
@@ -263,7 +271,10 @@ def renaming_of(template: str) -> Renaming:
 
 
 async def _found(cluster: Cluster, engine: Engine, ref: str) -> tuple[str, SnapshotSeen]:
-    """Return repository and details of a snapshot. A new cluster has those of a lost one in a further repository."""
+    """Return a snapshot's repository and details, searching the other repositories if necessary.
+
+    A cluster that replaces a lost one has the old snapshots in an additional repository.
+    """
     try:
         return await own_snapshot(cluster, engine, ref)
     except NotFoundError:
@@ -294,7 +305,10 @@ def _require_finished(snapshot: SnapshotSeen, source: Cluster) -> None:
 
 
 async def _shared(engine: Engine, snapshot: SnapshotSeen, source: Cluster, target: Cluster) -> str:
-    """Return the target's name for the repository. The id decides, because both may have a snapshot of one name."""
+    """Return the name under which the target cluster has registered the snapshot's repository.
+
+    The snapshot is matched by UUID, because both clusters may have one with the same name.
+    """
     holders = await engine.restores.holders(snapshot.name, snapshot.uuid) if snapshot.uuid else {}
     if not holders:
         raise RefusedError(
@@ -306,7 +320,7 @@ async def _shared(engine: Engine, snapshot: SnapshotSeen, source: Cluster, targe
 
 
 async def _newest_complete(engine: Engine, repository: str, indices: Collection[str]) -> str:
-    """Return the end of a sentence that names the newest successful snapshot with all these indices."""
+    """Return a message suffix that names the latest successful snapshot containing all the given indices."""
     complete = [
         (one.started_at, one.name)
         for one in await engine.snapshots(repository)
@@ -327,7 +341,7 @@ def _order(repository: str, snapshot: str, plan: RestorePlan, renaming: Renaming
 async def _ordered(
     engine: Engine, lease: Lease, order: RestoreOrder, plan: RestorePlan, target: Cluster
 ) -> RestorePlan:
-    """Give the order, and return the plan that the engine follows."""
+    """Send the restore request to the engine, and return the plan that was actually applied."""
     if not (plan.names or plan.overwrites):
         return plan
     lease.check()
@@ -347,14 +361,14 @@ async def _ordered(
                 target.engine,
             )
             raise RefusedError(f"{target.name} rejected the restore: {error.message}", remedy=remedy) from None
-        # The names were free. If they come from the snapshot now, only the answer was lost.
+        # The names were unused before. If they now come from the snapshot, only the response was lost.
         restored = {one.index for one in (await engine.restores.seen()).restored if one.snapshot == order.snapshot}
         if plan.names and restored.issuperset(plan.indices.values()) and await _are_open(engine, plan.replaced):
             return plan
         if error.status != HTTPStatus.BAD_REQUEST:
             error.remedy = advise("it may still start: check `shardlift snapshot list {}`", target.name)
             raise
-        if order.aliases and "alias" in error.message:  # one has the name of an index
+        if order.aliases and "alias" in error.message:  # an alias has the same name as an index
             return await _ordered(engine, lease, replace(order, aliases=False), replace(plan, aliases=False), target)
         raise RefusedError(
             f"{target.name} rejected the restore: {error.message}",
@@ -369,7 +383,10 @@ async def _are_open(engine: Engine, indices: Collection[str]) -> bool:
 
 
 def _explained(restore: IndexRestore, nodes: Mapping[str, str]) -> IndexRestore:
-    """The master has read the snapshot. So if a node finds none, it sees a different directory."""
+    """Add the node's name to a restore error, with a hint if that node cannot find the snapshot.
+
+    The master has already read the snapshot, so such a node must be seeing a different directory.
+    """
     if restore.node_id not in nodes:
         return restore
     unshared = ". That node cannot see the repository's files, which all data nodes must share"

@@ -37,15 +37,15 @@ from shardlift.work.jobs import Jobs
 from shardlift.work.unreachable import UnreachableClusters
 
 _log = structlog.get_logger(__name__)
-# If no change in the database wakes the runner, it looks for work this often.
+# How often the runner polls for work if no database change wakes it.
 _LOOK_S = 2.0
 _REST_S, _REST_MIN_S = 0.5, 0.05
-# Processes that look for work at the same moment share it in groups of this size.
+# Processes that poll at the same moment share the work in batches of this size.
 _LEASED_AT_ONCE = 20
-# How long the runner leaves a cluster alone after an error.
+# The backoff for a cluster after an error.
 _BACK_OFF_FIRST_S = 1.0
 _BACK_OFF_LAST_S = 60.0
-# How often the runner checks whether a node is up and can go back into the load balancer. A retry waits as long.
+# How often the runner checks whether a node is up and can rejoin the load balancer. A retry is delayed just as long.
 _LEFT_OUT_REST_S = 5.0
 
 
@@ -57,10 +57,11 @@ class _LeftOutError(ShardliftError):
 
 @dataclass(eq=False, repr=False)
 class Runner:
-    """Works on up to `clusters_max` clusters at once, each under its own cluster lease.
+    """Runs the tasks and jobs of up to `clusters_max` clusters concurrently, each under its own cluster lease.
 
-    `rest_s`: the shortest time between two looks for work. `mine`: whether this runner may lease a cluster, by its id.
-    `jobs`: those that it advances; None for none.
+    `rest_s`: the minimum time between two polls for work.
+    `mine`: whether this runner may lease the cluster with the given ID.
+    `jobs`: the job processor, or None to run no jobs.
     """
 
     store: Store
@@ -85,16 +86,16 @@ class Runner:
         self._hooks = HookStore(self.store.database, Encryption(self.settings.master_key_path))
 
     async def run(self) -> None:
-        """Run until cancelled. Then the work on each cluster stops at its next await and returns the cluster lease."""
+        """Run until canceled. Work on each cluster then stops at its next await and releases the cluster lease."""
         mark: int | None = None
         try:
-            while True:  # each round waits for a change in the database, or for the time to look again
+            while True:  # each iteration waits for a database change or the poll interval
                 try:
                     next_end_s = await self._claim_work()
                     free_in_s = max(next_end_s - self.clock.elapsed_s(), _REST_MIN_S)
-                    # Every sub-step of every cluster changes the database. One look covers many changes.
+                    # Every sub-step of every cluster changes the database, so let one poll cover many changes.
                     await self.clock.sleep(min(self.rest_s, free_in_s))
-                    pause_s = _LOOK_S * random.uniform(0.75, 1.25)  # noqa: S311  (jitter, no secret)
+                    pause_s = _LOOK_S * random.uniform(0.75, 1.25)  # noqa: S311  (only jitter)
                     free_in_s = max(next_end_s - self.clock.elapsed_s(), 0)
                     mark = await self.store.database.wait_change(mark, min(pause_s, free_in_s))
                 except ShardliftError as error:
@@ -106,25 +107,25 @@ class Runner:
             await asyncio.gather(*self._drives.values(), return_exceptions=True)
 
     async def _claim_work(self) -> float:
-        """Lease clusters that have work, and begin it. Returns the `next_end_s` of the other leases."""
+        """Lease clusters with pending work and start it. Returns the earliest expiry time of the other leases."""
         self._drives = {cluster: drive for cluster, drive in self._drives.items() if not drive.done()}
         work = await self.leases.work(None if self.jobs is None else self.jobs.kinds)
-        for one in self._only_leftovers.intersection(work.interrupted):  # a rollback or a retry ends that trouble
+        for one in self._only_leftovers.intersection(work.interrupted):  # a rollback or a retry skips the backoff
             self._not_before_s.pop(one, None)
         interrupted = [one for one in work.interrupted if self._may_begin(one)]
         postponed = self._postpone(work)
         others = [one for one in work.others if self._may_begin(one) and one not in postponed]
-        if self.store.database.shared:  # other processes look at the same moment, and get some too
+        if self.store.database.shared:  # leave some for other processes that are polling now
             random.shuffle(interrupted)
             chosen = random.sample(range(len(others)), -(-len(others) // 2))
             others = [others[at] for at in sorted(chosen)]
-        # Half-upgraded nodes do not wait for a free place.
+        # Clusters with half-upgraded nodes do not wait for a free slot.
         room = max(self.settings.clusters_max - len(self._drives) - len(interrupted), 0)
         await self._begin([*interrupted, *others[:room]], work.with_job)
         return work.next_end_s
 
     def _postpone(self, work: Work) -> frozenset[str]:
-        """Return the clusters whose tasks must not start now, because they would delay the renewals further."""
+        """Return the clusters whose tasks must not start yet, because lease renewals are already late."""
         overloaded = self._drives and self.leases.is_overloaded()
         postponed = work.unstarted.intersection(work.others if overloaded else ())
         if postponed and not self._postponed:
@@ -133,7 +134,7 @@ class Runner:
         return postponed
 
     async def _begin(self, cluster_ids: list[str], with_job: frozenset[str]) -> None:
-        """Lease the clusters, a few at once. The work on all of them begins afterwards, so that it delays no lease."""
+        """Lease the clusters in batches, and start their work only afterwards, so that it delays no lease."""
         leased = asyncio.Event()
         try:
             for first in range(0, len(cluster_ids), _LEASED_AT_ONCE):
@@ -148,12 +149,12 @@ class Runner:
         return cluster_id not in self._drives and not waits and self.mine(cluster_id)
 
     async def finish(self) -> None:
-        """Wait until the work that can be done now is done, such as restoring what ended tasks have changed."""
+        """Run all work that is possible now, such as cleanup after finished tasks, and wait for it."""
         await self._claim_work()
         await asyncio.gather(*self._drives.values())
 
     async def _drive(self, lease: Lease, begin: asyncio.Event, jobs: Jobs | None) -> None:
-        """Do the cluster's work, and return the lease. `jobs`: None unless one is due."""
+        """Process a cluster's work and release its lease, backing off on errors. `jobs` is None unless one is due."""
         cluster_id = lease.cluster_id
         try:
             await self._hold(lease, begin, jobs)
@@ -170,15 +171,15 @@ class Runner:
                 )
         except ShardliftError as error:
             _log.warning("work on the cluster stopped, trying again later", cluster=cluster_id, error=error.message)
-            if isinstance(error, StalledError):  # an overload must not postpone started work for longer and longer
+            if isinstance(error, StalledError):  # an overload must not keep increasing the backoff of started work
                 self._back_off_s.pop(cluster_id, None)
             self._back_off(cluster_id)
-        except Exception:  # noqa: BLE001  (an unknown error of one cluster must not make this one busy for ever)
+        except Exception:  # noqa: BLE001  (an unexpected error must not leave the cluster busy forever)
             _log.exception("work on the cluster failed, trying again later", cluster=cluster_id)
             self._back_off(cluster_id)
 
     async def _hold(self, lease: Lease | None, begin: asyncio.Event, jobs: Jobs | None) -> None:
-        """Work under the lease. If a late renewal has stopped work that could not pause, start it again."""
+        """Process the cluster while renewing its lease. Restart any work that a late renewal had to cancel."""
         while lease is not None:
             try:
                 async with self.leases.kept(lease, self.settings.cluster_lease_renew_s):
@@ -191,37 +192,38 @@ class Runner:
                 return
 
     def _back_off(self, cluster_id: str) -> None:
-        """Leave the cluster alone for a while. The journal says where to continue."""
+        """Delay the next attempt on the cluster exponentially. The journal records where to continue."""
         pause_s = min(self._back_off_s.get(cluster_id, _BACK_OFF_FIRST_S), _BACK_OFF_LAST_S)
         self._not_before_s[cluster_id] = self.clock.elapsed_s() + pause_s
         self._back_off_s[cluster_id] = pause_s * 2
 
     async def _work_with_jobs(self, lease: Lease, jobs: Jobs) -> None:
-        """Rebuild indices before a task, because they refuse writes meanwhile. Begin a hop after all other work.
+        """Advance the cluster's due jobs: index rebuilds, then upgrade paths, then comparisons.
 
-        The lease ends afterwards, so the task of that hop waits for its turn like any other. A comparison comes last.
+        Rebuilds come before any task, because their indices reject writes. A hop starts after all other work. The lease
+        is released afterwards, so that hop's task is queued like any other.
         """
         await jobs.advance_due(lease, JobKind.REINDEX)
         try:
-            if not await self.store.running_tasks(lease.cluster_id):  # the next round finds out whose turn it is
+            if not await self.store.running_tasks(lease.cluster_id):  # the next poll schedules running tasks
                 await self._work(lease)
         except (_LeftOutError, EngineError, DriverError):
-            await jobs.advance_due(lease, JobKind.UPGRADE)  # it ends, or its rules say what is in the way
+            await jobs.advance_due(lease, JobKind.UPGRADE)  # the job ends, or its rules report the obstacle
             raise
         await jobs.advance_due(lease, JobKind.UPGRADE)
         await jobs.advance_due(lease, JobKind.COMPARE)
 
     async def _work(self, lease: Lease) -> None:
-        """Run the cluster's unfinished tasks, and revert the changes that ended ones have left."""
-        while True:  # each node moves once, and each task turns round once
+        """Run the cluster's unfinished tasks, and revert any changes that finished tasks left behind."""
+        while True:  # bounded: each node moves once, and each task starts recovery once
             with suppress(NewExecutorNeededError):
                 if await self._work_at(await self.store.cluster(lease.cluster_id), lease):
                     return
 
     async def _work_at(self, cluster: Cluster, lease: Lease) -> bool:
-        """Do the work while all nodes stay at their addresses. Raises NewExecutorNeededError.
+        """Run the cluster's tasks, then clean up. Raises NewExecutorNeededError if a node's address changes.
 
-        Return False if a task has handed the cluster, with all its changes, to the one that undoes it.
+        Returns False if a task has handed the cluster and its open changes to a rollback or a rejection.
         """
         self._only_leftovers.discard(cluster.id)
         journal = Journal(self.store.database, lease)
@@ -234,7 +236,7 @@ class Runner:
                 _log.info("task continues", task=task.id, cluster=cluster.name, epoch=lease.epoch)
                 status = await self._execute(context, task)
                 if status is TaskStatus.RUNNING:
-                    # It waits for a person or its maintenance window. Its cluster settings stay until it ends.
+                    # It is waiting for an operator or a maintenance window. Its cluster settings stay until it ends.
                     _log.info("task waits", task=task.id, cluster=cluster.name)
                     return True
                 _log.info("task ended", task=task.id, cluster=cluster.name, status=str(status))
@@ -290,9 +292,9 @@ class Runner:
         )
 
     async def _end_spares(self, cluster: Cluster, journal: Journal, engine: Engine) -> tuple[str, ...]:
-        """Remove the spare nodes of ended tasks. That of a failed task stays for its retry.
+        """Remove the spare nodes of finished tasks, and return a note for each that cannot be removed yet.
 
-        Return a line for each that has to stay for now.
+        A failed task keeps its spare node for a retry.
         """
         for change in await UndoLog(journal, engine, "").spares():
             task = await self.store.task(change.task_id)
@@ -304,13 +306,13 @@ class Runner:
         return ()
 
     async def _tidy_hosts(self, cluster: Cluster, journal: Journal, engine: Engine) -> None:
-        """Remove what ended tasks have left on the hosts. What the newest task left stays while it can be retried."""
+        """Delete the files that ended tasks left on the hosts, except those of the latest task if it can be retried."""
         changes = await UndoLog(journal, engine, "").on_hosts()
         for task_id in dict.fromkeys(change.task_id for change in changes):
             task = await self.store.task(task_id)
             if task_id == changes[0].task_id and task.may_go_on:
                 continue
-            if task.kind is TaskKind.REJECTING and task.plan.undoes:  # it has taken over the files of its upgrade
+            if task.kind is TaskKind.REJECTING and task.plan.undoes:  # a rejection inherits its upgrade's files
                 await self.backend.hosts(cluster).tidy(key=task.plan.undoes)
             mine = [change for change in changes if change.task_id == task_id]
             await self.backend.hosts(cluster).tidy(key=task_id, hosts=[change.key for change in mine if change.key])
@@ -326,7 +328,7 @@ class Runner:
                 hook = await self._hooks.read(cluster.id)
                 client = None if hook is None else self.backend.load_balancer(cluster, hook, self.settings)
             except (EncryptionError, UsageError) as error:
-                # The runner goes on. The task fails where it needs the hook, and says why.
+                # Continue. The task fails with this reason when it needs the hook.
                 unreadable = error.message
         return ClusterLoadBalancer(
             cluster=cluster,

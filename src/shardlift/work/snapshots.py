@@ -1,8 +1,8 @@
-"""Snapshots of clusters: taken on request and by policy, listed, and deleted.
+"""Snapshot management: manual and scheduled creation, listing and deletion.
 
-The engine says which snapshots exist. Shardlift keeps only what engines do not report: descriptions, which
-snapshots were automatic, and the cluster's objects at that time. All snapshots of a cluster go to one repository: a
-folder that its nodes share, or one that an adopted cluster has already.
+The engine is the source of truth for which snapshots exist. Shardlift stores only what engines do not report:
+descriptions, which snapshots were automatic, and the cluster's objects at that time. All snapshots of a cluster go to
+one repository: a directory that its nodes share, or an adopted cluster's existing repository.
 """
 
 from __future__ import annotations
@@ -61,12 +61,12 @@ _log = structlog.get_logger(__name__)
 
 
 class NoRepositoryError(RefusedError):
-    """The cluster's nodes have no folder that snapshots may go to, or nobody has said which repository takes them."""
+    """The cluster has no usable snapshot directory, or no snapshot repository has been selected."""
 
 
 @guarded
 class Snapshots:
-    """The snapshots of all clusters. `held` takes a cluster's lease: nobody else acts on the cluster meanwhile."""
+    """Manages the snapshots of all clusters. `held` acquires a cluster's lease for exclusive access."""
 
     def __init__(
         self,
@@ -88,19 +88,19 @@ class Snapshots:
 
     @needs(Right.READ)
     async def list(self, cluster: Cluster) -> tuple[Snapshot, ...]:
-        """Return the cluster's snapshots, newest first. Raises EngineError when the cluster does not answer."""
+        """Return the cluster's snapshots, newest first. Raises EngineError if the cluster is unreachable."""
         async with self._backend.engine(cluster) as engine:
             return await self._list(cluster, engine)
 
     @needs(Right.READ)
     async def find(self, cluster: Cluster, name: str) -> Snapshot | None:
-        """Return the snapshot of this name. Quicker than the list. Raises EngineError."""
+        """Return the snapshot with this name, or None. Faster than listing all snapshots. Raises EngineError."""
         async with self._backend.engine(cluster) as engine:
             return await self._find(cluster, engine, name)
 
     @needs(Right.CHECK)
     async def obstacle(self, cluster: Cluster) -> ShardliftError | None:
-        """Return why no snapshot could begin, even once the cluster is free. Changes nothing."""
+        """Return the error that would prevent a snapshot even on an idle cluster, or None. Changes nothing."""
         try:
             async with self._backend.engine(cluster) as engine:
                 repository = await _repository(cluster, engine, writes=True)
@@ -117,11 +117,13 @@ class Snapshots:
 
     @needs(Right.TAKE_SNAPSHOTS)
     async def create(self, cluster: Cluster, name: str, *, description: str = "", indices: str = "") -> Snapshot:
-        """Start a snapshot and return while it runs. `indices`: names and patterns joined by commas; all by default.
+        """Start a snapshot without waiting for it to finish.
 
-        Raises UsageError for a name that is taken or malformed, BusyError while a task or another snapshot runs,
-        NoRepositoryError when the nodes have no folder for snapshots, RefusedError if the repository fails
-        verification, and EngineError.
+        `indices`: comma-separated names and patterns; all by default.
+
+        Raises UsageError for a duplicate or malformed name, BusyError while a task or another snapshot runs,
+        NoRepositoryError if the nodes have no snapshot directory, RefusedError if the repository fails verification,
+        and EngineError.
         """
         note("snapshot.create", project_id=cluster.project_id, cluster_id=cluster.id)
         _check("name", name, _NAME, "use 4 to 64 lowercase letters, digits, - or _, starting with a letter")
@@ -134,7 +136,7 @@ class Snapshots:
 
     @needs(Right.INTERNAL)
     async def create_under(self, lease: Lease, cluster: Cluster, name: str, description: str) -> Snapshot:
-        """Start a snapshot of all indices, for a job that holds the lease. Raises as `create` does."""
+        """Start a snapshot of all indices for a job that holds the lease. Raises the same errors as `create`."""
         async with self._backend.engine(cluster) as engine:
             await self._require_safe(cluster, engine)
             return await self._create(lease, cluster, engine, name, Note(description))
@@ -143,9 +145,9 @@ class Snapshots:
     async def create_partial(
         self, lease: Lease, cluster: Cluster, name: str, about: Note, indices: Sequence[str]
     ) -> Snapshot:
-        """Start a snapshot of the global state, and of all that is readable of these indices.
+        """Start a partial snapshot of the global state and the readable shards of the given indices.
 
-        Raises as `create`, except that a failed verification only marks the snapshot.
+        Raises the same errors as `create`, except that a failed verification only marks the snapshot.
         """
         async with self._backend.engine(cluster) as engine:
             await self._require_safe(cluster, engine)
@@ -163,7 +165,7 @@ class Snapshots:
 
     @needs(Right.TAKE_SNAPSHOTS)
     async def delete(self, cluster: Cluster, ref: str) -> None:
-        """Delete a snapshot, given by id or name. One that runs is stopped.
+        """Delete a snapshot by ID or name, stopping it if it is still running.
 
         Raises NotFoundError, BusyError, and RefusedError if an index is mounted from it.
         """
@@ -178,7 +180,7 @@ class Snapshots:
 
     @needs(Right.ROLL_BACK)
     async def rotate(self, cluster: Cluster) -> tuple[Rotation, ...]:
-        """Give each repository that a rollback affected an empty location. Raises BusyError and RefusedError."""
+        """Move each repository affected by a rollback to an empty location. Raises BusyError and RefusedError."""
         note("snapshot.rotate", project_id=cluster.project_id, cluster_id=cluster.id)
         async with self._acting(cluster) as (engine, lease):
             journal = self._journal(lease)
@@ -188,10 +190,10 @@ class Snapshots:
 
     @needs(Right.TAKE_SNAPSHOTS)
     async def configure(self, cluster: Cluster, settings: SnapshotSettings, *, delete_automatic: bool = False) -> None:
-        """Store how the cluster's snapshots are taken. A changed schedule counts from now on.
+        """Save the cluster's snapshot settings. A changed schedule applies from now on.
 
-        `delete_automatic`: delete all automatic snapshots too. Raises UsageError that names the wrong field, and
-        RefusedError if an index is mounted from one of these snapshots.
+        `delete_automatic`: also delete all automatic snapshots. Raises UsageError for an invalid field, and
+        RefusedError if an index is mounted from one of those snapshots.
         """
         note("snapshot.policy", project_id=cluster.project_id, cluster_id=cluster.id)
         _check_settings(settings)
@@ -208,12 +210,12 @@ class Snapshots:
         )
         await self._kept.write_settings(cluster.id, settings, None if same else self._clock.now())
 
-    # automatic snapshots
+    # Automatic snapshots
 
     @needs(Right.INTERNAL)
     async def run(self, site: str | None = None) -> None:
-        """Take automatic snapshots when they are due, until cancelled. `site`: only those of its clusters."""
-        while True:  # the loop of the process, as the runner's
+        """Take scheduled snapshots until canceled, optionally only for the clusters of one `site`."""
+        while True:  # runs for the lifetime of the process
             try:
                 await self.take_due(site)
             except ShardliftError as error:
@@ -222,7 +224,7 @@ class Snapshots:
 
     @needs(Right.INTERNAL)
     async def take_due(self, site: str | None = None) -> None:
-        """Take each automatic snapshot that is due now. The next call tries again what fails, or waits for a task."""
+        """Take all scheduled snapshots that are due. The next call retries any that fail or are blocked by a task."""
         for wanted in await self._kept.automatic(site):
             due = wanted.settings.last_due(self._clock.now())
             if due <= wanted.until:
@@ -242,9 +244,9 @@ class Snapshots:
         cluster = await self._store.cluster(wanted.cluster_id)
         async with self._acting(cluster) as (engine, lease):
             listed = await self._automatic(cluster, engine, name)
-            # Another cluster's snapshot may have the name. Then this one fails, and the log says so.
+            # If another cluster's snapshot has this name, this one fails and the error is logged.
             if name in {one.seen.name for one in listed if not one.seen.foreign}:
-                return  # a crash came between the snapshot and its record
+                return  # the process crashed after taking the snapshot, but before recording it
             await self._expire(lease, cluster, engine, listed)
             taken = await self._create(
                 lease, cluster, engine, name, Note(automatic=True), indices=wanted.settings.indices
@@ -261,7 +263,7 @@ class Snapshots:
             _log.info("automatic snapshot", cluster=cluster.name, snapshot=name)
 
     async def _expire(self, lease: Lease, cluster: Cluster, engine: Engine, listed: tuple[Snapshot, ...]) -> None:
-        """Delete automatic snapshots that are too old, but never the newest good one, nor one that an index needs."""
+        """Delete expired automatic snapshots, except the latest good one and any that an index is mounted from."""
         before = self._clock.now() - timedelta(days=cluster.snapshots.keep_days)
         automatic = [one for one in listed if one.automatic]
         complete = [one for one in automatic if one.seen.state is SnapshotState.SUCCESS]
@@ -272,7 +274,7 @@ class Snapshots:
                 continue
             try:
                 await self._delete(lease, cluster, engine, [one])
-            except (EngineError, RefusedError) as error:  # no reason to go without a new snapshot
+            except (EngineError, RefusedError) as error:  # must not prevent the new snapshot
                 _log.warning(
                     "could not delete an old snapshot",
                     cluster=cluster.name,
@@ -280,7 +282,7 @@ class Snapshots:
                     error=error.message,
                 )
 
-    # inside
+    # Internal helpers
 
     async def _create(
         self,
@@ -316,14 +318,14 @@ class Snapshots:
         # Scheduled snapshots and restores go ahead, and so does an account that is not permitted to verify.
         if not (about.automatic or partial or verification.skipped):
             _require_working(cluster, repository, verification)
-        # The note comes first: if the answer is lost or we crash, an automatic snapshot must still expire.
+        # Write the note first, so that an automatic snapshot still expires after a lost response or a crash.
         await self._kept.write_note(cluster.id, name, about, names)
         objects = await _read_objects(cluster, engine)
         lease.check()
         try:
             await engine.take_snapshot(repository, name, indices or "*", partial=partial)
         except EngineError as error:
-            if error.status == 404:  # noqa: PLR2004  # what HTTP calls not found
+            if error.status == 404:  # noqa: PLR2004  # Not Found
                 known = sorted({copy.index for copy in await engine.shards()})
                 missing = next((one for one in indices.split(",") if "*" not in one and one not in known), "")
                 remedy = f"{did_you_mean(missing, known)}specify existing indices, or omit the option"
@@ -359,7 +361,7 @@ class Snapshots:
         return await verifier.verify(repository, await _location(cluster, engine))
 
     async def _delete(self, lease: Lease, cluster: Cluster, engine: Engine, snapshots: Sequence[Snapshot]) -> None:
-        """Delete these snapshots, or none if an index needs one. Elasticsearch itself would delete it all the same."""
+        """Delete the snapshots, or none of them if an index is mounted from any. Elasticsearch does not check this."""
         if not snapshots:
             return
         mounts = await engine.mounts()
@@ -372,7 +374,7 @@ class Snapshots:
             await self._objects.delete(cluster.project_id, one.seen.uuid)
 
     async def _require_safe(self, cluster: Cluster, engine: Engine) -> None:
-        """Raise RefusedError if a new snapshot could reuse files from the history that a rollback abandoned."""
+        """Raise RefusedError if a new snapshot could reuse files from an upgrade that was rolled back."""
         if not (histories := (await self._store.cluster(cluster.id)).abandoned):
             return
         if location := await _location(cluster, engine):
@@ -391,7 +393,10 @@ class Snapshots:
         return WayBackJournal(self._store.database, lease)
 
     async def _require_room(self, cluster: Cluster, names: Collection[str], name: str | None = None) -> None:
-        """Only Shardlift's own snapshots count. Lifecycle policies keep one for each mounted index."""
+        """Raise UsageError if the cluster has reached the snapshot limit.
+
+        Only Shardlift's own snapshots count, because lifecycle policies keep one for each mounted index.
+        """
         own = len((await self._kept.notes(cluster.id)).keys() & names)
         if own >= _SNAPSHOTS_MAX:
             raise UsageError(
@@ -433,7 +438,7 @@ class Snapshots:
             ) from None
 
     async def _automatic(self, cluster: Cluster, engine: Engine, *more: str) -> tuple[Snapshot, ...]:
-        """Return all snapshots, with the details of the automatic ones and of `more`."""
+        """List all snapshots, fetching details only for automatic ones and those named in `more`."""
         notes = await self._kept.notes(cluster.id)
         return await self._list(cluster, engine, {*more, *(name for name, one in notes.items() if one.automatic)})
 
@@ -466,16 +471,16 @@ class Snapshots:
 
 @asynccontextmanager
 async def acting(store: Store, backend: Backend, held: Held, cluster: Cluster) -> AsyncIterator[tuple[Engine, Lease]]:
-    """The cluster's engine, with the right to change something. Raises BusyError when another has that right."""
+    """Acquire the cluster lease, and yield an engine client with it. Raises BusyError if the cluster is in use."""
     require_free(cluster)
     async with held(cluster.id) as lease:
-        require_free(await store.cluster(cluster.id))  # a task may have begun while we waited for the lease
+        require_free(await store.cluster(cluster.id))  # a task may have started while we waited for the lease
         async with backend.engine(cluster) as engine:
             yield engine, lease
 
 
 async def own_snapshot(cluster: Cluster, engine: Engine, ref: str) -> tuple[str, SnapshotSeen]:
-    """Return the cluster's repository, and the details of its snapshot with this id or name. Raises NotFoundError."""
+    """Return the cluster's repository and the snapshot in it with this ID or name. Raises NotFoundError."""
     try:
         repository = await _repository(cluster, engine)
     except NoRepositoryError:
@@ -506,7 +511,10 @@ def _unknown(cluster: Cluster, known: Sequence[Snapshot], ref: str) -> NotFoundE
 
 
 async def _read_objects(cluster: Cluster, engine: Engine) -> ClusterObjects | None:
-    """Return None after an error: a snapshot without them is better than none."""
+    """Read the cluster's templates, pipelines and other objects, or return None on error.
+
+    A snapshot without them is better than no snapshot.
+    """
     try:
         return await engine.objects.read(cluster.engine)
     except EngineError as error:
@@ -532,7 +540,10 @@ def _require_unneeded(snapshot: SnapshotSeen, mounts: Sequence[Mount]) -> None:
 
 
 async def _repository(cluster: Cluster, engine: Engine, *, writes: bool = False) -> str:
-    """Return the repository of the cluster. Raises NoRepositoryError, with `writes` also for a read-only one."""
+    """Return the name of the cluster's snapshot repository.
+
+    Raises NoRepositoryError if there is none, or if `writes` is set and it is read-only.
+    """
     if kind_of(cluster.driver).created:
         return REPOSITORY
     found = await engine.repositories()
@@ -559,7 +570,10 @@ async def _location(cluster: Cluster, engine: Engine) -> str:
 
 
 def _snapshot(cluster: Cluster, seen: SnapshotSeen, about: Note, verification_error: str = "") -> Snapshot:
-    """Ids follow from names, which are unique in a repository, so nothing must be stored for them."""
+    """Combine the engine's snapshot details with Shardlift's metadata.
+
+    The ID is derived from the name, which is unique in a repository, so it does not need to be stored.
+    """
     snapshot_id = str(uuid.uuid5(uuid.UUID(cluster.id), seen.name))
     return Snapshot(snapshot_id, about.description, about.automatic, seen, verification_error=verification_error)
 
@@ -601,7 +615,7 @@ def _check_settings(settings: SnapshotSettings) -> None:
 
 
 def check_indices(indices: str) -> None:
-    """Raise UsageError unless these are names and patterns, joined by commas."""
+    """Raise UsageError unless `indices` is a valid comma-separated list of index names and patterns."""
     if indices and not (len(indices) <= _INDICES_MAX and indices.isprintable() and _INDICES.fullmatch(indices)):
         raise UsageError(
             "these are not valid index names",

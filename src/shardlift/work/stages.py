@@ -1,4 +1,4 @@
-"""The stages of an upgrade path that start its hops. `path_snapshots.py` and `old_indices.py` have the others."""
+"""The job stages that start the hops of an upgrade path. See `path_snapshots` and `old_indices.py` for the others."""
 
 from __future__ import annotations
 
@@ -29,14 +29,16 @@ _log = structlog.get_logger(__name__)
 
 
 def queued_after(before: Cluster) -> Wait:
-    """Return why a path waits while that of another cluster runs."""
+    """Build the wait status of an upgrade path that is queued behind another cluster's upgrade."""
     return Wait(WaitKind.QUEUE, f"the upgrade of {before.name} to succeed", {"before": before.name})
 
 
 async def its_turn(ctx: JobContext, job: Job) -> Wait | None:
-    """Wait for the job before it in a group, and end if that was aborted. One that only left the queue is skipped.
+    """Wait for the previous job in the group, and abort if that job was aborted.
 
-    Checks first: how that job stands. May run twice: it only records whom this job follows.
+    A job that was only removed from the queue is skipped.
+
+    Checks first: the status of that job. May run twice: it only records which job this one follows.
     """
     after = job.after
     while after is not None:
@@ -53,7 +55,7 @@ async def its_turn(ctx: JobContext, job: Job) -> Wait | None:
 
 
 async def last_hop(ctx: JobContext, job: Job) -> Wait | None:
-    """Let no hop begin unless the one before it has succeeded. The job ends if someone has aborted that task."""
+    """Wait until the previous hop's task has succeeded. Aborts the job if that task was aborted."""
     hop = job.last_hop
     if hop is None or (hop.status is TaskStatus.SUCCESS and ctx.next_image(job) is None):
         return None
@@ -63,9 +65,9 @@ async def last_hop(ctx: JobContext, job: Job) -> Wait | None:
 
 
 async def next_hop(ctx: JobContext, job: Job) -> Wait | None:
-    """Admit the task of the next hop, with the whole request.
+    """Admit the task for the next hop, with all options of the original request.
 
-    Checks first: whether a hop is left. May run twice: one transaction stores the task, and counts the hop.
+    Checks first: whether any hop remains. May run twice: one transaction stores the task and counts the hop.
     """
     if (image := ctx.next_image(job)) is None:
         return None
@@ -126,6 +128,6 @@ def _describe_findings(blocking: Sequence[Finding]) -> Remedy:
 
 
 def _passing(job: Job, blocking: Sequence[Finding]) -> Finding | None:
-    """Return a finding that ends without help, such as the balancing after a hop. None if another needs a person."""
+    """Return the first blocking finding if all are transient, such as rebalancing, or None if any needs an operator."""
     left = [one for one in blocking if not (job.request.reindex and one.rule == "index_compatible")]
     return left[0] if left and all(one.tag is FindingTag.PASSES_BY_ITSELF for one in left) else None

@@ -1,1 +1,1 @@
-"""Tasks that stop all nodes together: an upgrade or a restart with a downtime, and a rollback."""
+"""Tasks that stop all nodes at the same time: full-cluster restarts, with or without an upgrade, and rollbacks."""

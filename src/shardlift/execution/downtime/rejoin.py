@@ -1,4 +1,4 @@
-"""The end of a downtime: all nodes start, form their cluster again, and get their clients back."""
+"""The last phase of a full-cluster restart: start all nodes, form the cluster and restore client traffic."""
 
 from __future__ import annotations
 
@@ -24,7 +24,10 @@ _GATEWAY_DELAY_S = 300.0  # the default of gateway.recover_after_time
 
 
 class Rejoin:
-    """Sub-steps 10 and 11. `repair`: what the cluster needs once its primaries are back. It returns what is left."""
+    """The node start and cluster rejoin sub-steps (10 and 11) of a full-cluster restart.
+
+    `repair` runs once the primaries have started, and returns the problems that remain.
+    """
 
     def __init__(
         self, downtime: Downtime, repair: Callable[[StepContext], Awaitable[tuple[str, ...]]] | None = None
@@ -39,10 +42,10 @@ class Rejoin:
         return outcome
 
     async def rejoin(self, ctx: StepContext) -> Outcome:
-        """Wait for all nodes and all primaries, then return the node's clients. Replicas recover afterwards.
+        """Wait for all nodes and primaries, then restore the node's client traffic. Replicas recover afterwards.
 
-        Checks first: whether the nodes still run that an earlier run has started. May run twice: it only waits, and
-        reverts what the undo log still has.
+        Checks first: whether the nodes that an earlier run started are still running. May run twice: it only waits, and
+        reverts the changes that remain in the undo log.
         """
         if not ctx.policy.operated:
             unstarted = [node for node in self._downtime.nodes if node.name not in self._started]
@@ -69,7 +72,10 @@ class Rejoin:
         )
 
     async def _all_joined(self, ctx: StepContext) -> NodeSeen:
-        """Return the node as a member, once all are. Before that, the engine would rebuild the copies of the late."""
+        """Wait until all nodes have joined, and return this node as the cluster reports it.
+
+        Continuing earlier would let the engine rebuild the shard copies of nodes that are late.
+        """
         missing, members = self._downtime.nodes, dict[str, NodeSeen]()
         await ctx.report({"waiting_for": "all nodes to form the cluster"})
         async for _ in ctx.rounds(ctx.settings.rejoin_timeout_s, pause_last_s=10 * JOIN_PAUSE_S):
@@ -114,7 +120,7 @@ async def _wait_for_state_recovery(ctx: StepContext) -> None:
 
 
 async def _primaries_started(ctx: StepContext, progress: Mapping[str, object]) -> Health:
-    """Wait until the cluster is not red. Raises StepFailedError after `rejoin_timeout_s` in which no copy recovers."""
+    """Wait until the cluster is no longer red. Raises StepFailedError after `rejoin_timeout_s` without progress."""
     why, moved_s, observed_s = "the cluster did not respond", ctx.clock.elapsed_s(), -math.inf
     async for _ in ctx.rounds(math.inf, pause_last_s=JOIN_PAUSE_S):
         if observed_s - moved_s >= ctx.settings.rejoin_timeout_s:

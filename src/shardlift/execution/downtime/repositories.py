@@ -21,7 +21,10 @@ _BEFORE_STOP_S = 15.0
 
 
 async def record_exposed(ctx: StepContext, journal: WayBackJournal, upgrade_id: str) -> None:
-    """Record the new version's repositories, if it responds. The rollback drops those registered since the upgrade."""
+    """Record the snapshot repositories that the new version uses, if the cluster responds.
+
+    The rollback drops any that were registered since the upgrade.
+    """
     since = await journal.upgraded_at(upgrade_id)
     exposed: dict[str, list[str]] | None = None
     with suppress(EngineError, TimeoutError):
@@ -89,7 +92,7 @@ async def _record(journal: WayBackJournal, location: str, snapshots: Sequence[Sn
         exposed, clean = history.exposed, history.clean
         if not taken_since(history.since, snapshots):
             clean |= {location}
-        elif history.affects(location, snapshots):  # this must outlive the snapshot that shows it
+        elif history.affects(location, snapshots):  # remember this even after the affected snapshot is deleted
             exposed, clean = None if exposed is None else {location: [], **exposed}, clean - {location}
         if (exposed, clean) != (history.exposed, history.clean):
             await journal.record_repositories(history.task_id, exposed, clean)

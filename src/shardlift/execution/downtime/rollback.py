@@ -1,6 +1,6 @@
-"""A rollback: all nodes stop, get the files that an upgrade has kept, and start with their old version.
+"""Rollback: stop all nodes, restore their rollback data, and start them with the old version.
 
-It needs no answer of the cluster until then, because the new version may not run at all.
+No response from the cluster is needed before the restart, because the new version may not run at all.
 """
 
 from __future__ import annotations
@@ -24,12 +24,15 @@ from shardlift.text.readable import some
 from shardlift.text.remedy import advise
 
 RAN = "ran"
-"""Key in the evidence of sub-step 1: whether the node ran before the rollback."""
+"""Evidence key of sub-step 1: whether the node was running before the rollback."""
 _ELSE_SNAPSHOT = "restore a snapshot into a new cluster instead"
 
 
 def rollback_of(upgrade: Task, cluster: Cluster, version: str, at: datetime, *, automatic: bool = False) -> Task:
-    """Return the task that undoes an upgrade with kept files. `version`: the target of that one. It has no queue."""
+    """Create the task that rolls back an upgrade. The task is never queued.
+
+    `version` is the upgrade's target version.
+    """
     image_id = str(upgrade.plan.keeps)
     nodes = tuple(NodePlan(cluster.node(name).id, name, version, fresh_data=False) for name in upgrade.total)
     plan = Plan(
@@ -62,7 +65,10 @@ def rollback_of(upgrade: Task, cluster: Cluster, version: str, at: datetime, *, 
 
 
 async def require_same_nodes(cluster: Cluster, engine: Engine, names: Collection[str]) -> None:
-    """Raise RefusedError unless the cluster has just the nodes that were kept. A silent one has those that we know."""
+    """Raise RefusedError unless the cluster consists of exactly the nodes that have rollback data.
+
+    If the cluster is unreachable, its stored node list is used.
+    """
     known = {node.name for node in cluster.nodes}
     present = set(known)
     with suppress(EngineError):
@@ -133,7 +139,10 @@ class RollbackSteps:
         return await host_work(ctx.policy).stop(ctx)
 
     async def _require_no_write(self, ctx: StepContext) -> None:
-        """Shardlift has stopped all nodes before this task. Nobody has agreed to lose what they did after that."""
+        """Fail an automatic rollback if the node may have accepted writes since Shardlift stopped it.
+
+        No operator has agreed to lose those writes.
+        """
         ran = await ctx.hosts.process(ctx.node) is not None
         if ran or not await ctx.keeper.data_untouched(ctx.node, key=self._key):
             raise StepFailedError(
@@ -143,7 +152,7 @@ class RollbackSteps:
 
     async def _return(self, ctx: StepContext) -> Outcome:
         await self._require_kept(ctx)
-        # After each further stop, the node returns anew.
+        # The data is restored again after each additional stop.
         attempt = f"{ctx.task_id}-{self._downtime.rows[ctx.node.name, SubStep.NODE_SHUTDOWN].attempts}"
         await ctx.report({"waiting_for": f"the host to restore {ctx.image.reference} and its data"})
         ctx.check_lease()
@@ -154,12 +163,15 @@ class RollbackSteps:
         )
 
     async def _start(self, ctx: StepContext) -> Outcome:
-        if ctx.node.name == self._downtime.task.total[0]:  # the kept cluster state has the settings of the upgrade
+        if ctx.node.name == self._downtime.task.total[0]:  # the saved cluster state contains the upgrade's settings
             await ctx.undo_log.come_back(await self._downtime.journal.changes_of(self._key))
         return await self._rejoin.start(ctx)
 
     async def _repair_repositories(self, ctx: StepContext) -> tuple[str, ...]:
-        """The engine disables a repository in which the new version has taken or deleted a snapshot."""
-        if self._downtime.task.plan.automatic:  # the new version has had no master
+        """Repair snapshot repositories after a rollback.
+
+        The engine disables any in which the new version took or deleted a snapshot.
+        """
+        if self._downtime.task.plan.automatic:  # the new version never elected a master
             return ()
         return await repair_repositories(ctx, self._downtime.journal)

@@ -1,4 +1,4 @@
-"""How far a task with a downtime is, and where it continues after a crash or a retry."""
+"""Progress tracking for a full-cluster restart, used to resume after a crash or a retry."""
 
 from __future__ import annotations
 
@@ -18,9 +18,10 @@ UNREPAIRED = "unrepaired"
 
 @dataclass(frozen=True, slots=True)
 class Downtime:
-    """One such task. Its nodes finish each sub-step before any begins the next one, and the safety rests on that.
+    """The progress of a full-cluster restart.
 
-    So each data folder is kept before the first node changes, and no node starts before all have changed.
+    Safety depends on all nodes finishing a sub-step before any starts the next one. Every data directory is therefore
+    saved before the first node changes, and no node starts until all have changed.
     """
 
     context: ClusterContext
@@ -37,13 +38,13 @@ class Downtime:
 
     @property
     def changed(self) -> bool:
-        """Whether a node may have another release than before. From then on, the task cannot simply begin again."""
-        # If the nodes have started again unchanged, only the failed sub-step is left.
+        """Whether any node may already have a different release, in which case the task cannot simply start over."""
+        # If the nodes were restarted unchanged, only the failed sub-step still has a start time.
         steps = SubStep.NODE_SHUTDOWN, SubStep.NODE_REPLACEMENT
         return self.task.kind is not TaskKind.REBOOTING and all(map(self.begun, steps))
 
     def begun(self, step: SubStep) -> datetime | None:
-        """Return when the first node began this sub-step."""
+        """Return when the first node started this sub-step, or None if none has."""
         return min((at for name in self.task.total if (at := self.rows[name, step].begin)), default=None)
 
     def done(self, step: SubStep) -> frozenset[str]:
@@ -51,7 +52,10 @@ class Downtime:
         return frozenset(name for name in self.task.total if self.rows[name, step].status is StepStatus.SUCCESS)
 
     async def running(self) -> frozenset[str]:
-        """Return the nodes whose engine runs. If others work on the hosts, only the cluster can say that."""
+        """Return the names of the nodes whose engine is running.
+
+        If an operator or a host command manages the hosts, only the cluster can report this.
+        """
         if self.task.policy.operated:
             try:
                 return frozenset(member.name for member in await self.context.engine.nodes()) & {*self.task.total}
@@ -61,13 +65,16 @@ class Downtime:
         return frozenset(name for name, process in zip(self.task.total, found, strict=True) if process is not None)
 
     async def in_service(self) -> bool:
-        """Whether the cluster is as the task has found it. Otherwise its downtime has begun."""
+        """Return whether the cluster is still running unchanged, which means that the downtime has not started."""
         if self.begun(SubStep.NODE_SHUTDOWN) is None:
             return True
         return not self.changed and len(await self.running()) == len(self.task.total)
 
     async def start_over(self) -> None:
-        """Forget the failed stop after which all nodes ran again. Else a node that is away now would go unchecked."""
+        """Reset all sub-steps after a failed stop from which all nodes were restarted.
+
+        Otherwise a node that has gone down since then would not be checked.
+        """
         for name in self.task.total:
             await self.context.journal.returned(self.task.id, name)
         for key, row in self.rows.items():

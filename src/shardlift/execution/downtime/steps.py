@@ -1,4 +1,4 @@
-"""The sub-steps of an upgrade or a restart with a downtime, where they differ from those of a rolling one."""
+"""The sub-steps of a full-cluster restart that differ from those of a rolling upgrade."""
 
 from __future__ import annotations
 
@@ -26,7 +26,10 @@ _KEPT_BYTES = "kept_bytes"
 
 
 class DowntimeSteps:
-    """All that can fail comes before the first stop. Each sub-step may run twice."""
+    """The sub-steps of a full-cluster restart. Each may run twice.
+
+    Work that can fail is done before the first node stops.
+    """
 
     def __init__(self, downtime: Downtime) -> None:
         self._downtime = downtime
@@ -38,7 +41,7 @@ class DowntimeSteps:
 
     @property
     def steps(self) -> Steps:
-        removal: Step = traffic_removal  # also within a downtime: after a failure, clients return to the nodes that run
+        removal: Step = traffic_removal  # also during the downtime: after a failure, running nodes get traffic again
         if self._downtime.task.policy.operated:
             removal = self._in_service(SubStep.TRAFFIC_REMOVAL, removal)
         rejoin = Rejoin(self._downtime)
@@ -54,7 +57,10 @@ class DowntimeSteps:
         }
 
     def _in_service(self, step: SubStep, work: Step) -> Step:
-        """Return a sub-step that needs the whole cluster. It comes again if someone starts a node in the downtime."""
+        """Wrap a sub-step that needs the whole cluster, so that it is skipped once the cluster is down.
+
+        Such a sub-step is repeated if someone starts a node during the downtime.
+        """
 
         async def unless_down(ctx: StepContext) -> Outcome:
             if await self._downtime.in_service():
@@ -64,7 +70,7 @@ class DowntimeSteps:
         return unless_down
 
     async def _keep_release(self, ctx: StepContext) -> Outcome:
-        """Keep the old release. That may need a download, so it comes while the clients are still there."""
+        """Save the old release for a rollback. This may need a download, so it runs before the downtime starts."""
         self._first_try = self._downtime.begun(SubStep.NODE_SHUTDOWN) is None  # `resume` may have changed that
         if self._downtime.task.plan.keeps is None or self._downtime.changed:
             return Outcome("Not needed: each node keeps its shard copies.")
@@ -98,7 +104,10 @@ class DowntimeSteps:
         return await allocation_hold(ctx)
 
     async def _shutdown(self, ctx: StepContext) -> Outcome:
-        """Stop the node, and keep its data. Once a node has changed, the trees of the first stop stay as they are."""
+        """Stop the node and save its data for a rollback.
+
+        Once any node has changed, the data saved at the first stop is never overwritten.
+        """
         await self._before_first_stop(ctx)
         stopped = await host_work(ctx.policy).stop(ctx)
         if self._downtime.task.plan.keeps is None:
@@ -115,7 +124,7 @@ class DowntimeSteps:
         )
 
     async def _after_last_tree(self, ctx: StepContext) -> None:
-        """Once all nodes are kept, require that their trees are of one moment, and record that time and their size."""
+        """Once all nodes have saved their data, verify that it is consistent and record its time and size."""
         downtime, stop = self._downtime, SubStep.NODE_SHUTDOWN
         sizes = {name: int(str(downtime.rows[name, stop].evidence[_KEPT_BYTES])) for name in downtime.done(stop)}
         sizes |= self._kept_bytes
@@ -131,7 +140,7 @@ class DowntimeSteps:
         await downtime.journal.keeping(self._kept(sum(sizes.values())))
 
     async def _before_first_stop(self, ctx: StepContext) -> None:
-        """Decide once, for all nodes, whether they may stop. What an earlier run has done may be hours old."""
+        """Decide once for all nodes whether they can stop, because an earlier run's checks may be hours old."""
         async with self._turn:
             if self._refusal is not None:
                 raise self._refusal
@@ -139,7 +148,7 @@ class DowntimeSteps:
                 return
             try:
                 whole = await self._downtime.in_service()
-                self._checked &= whole  # a node has died since
+                self._checked &= whole  # a node may have gone down since the check
                 if (whole or self._first_try) and not await _stopped_by_others(ctx):
                     await self._check_again(ctx)
             except EngineError:
@@ -160,7 +169,10 @@ class DowntimeSteps:
         await snapshots_end(ctx)
 
     async def _require_planned_versions(self, ctx: StepContext) -> None:
-        """The saved version could not open the data of a node that has restarted with another one since the check."""
+        """Fail if a node has restarted with a different version since the check.
+
+        The release saved for a rollback could not open that node's data.
+        """
         plan = self._downtime.task.plan
         if plan.keeps is None:
             return
@@ -174,6 +186,6 @@ class DowntimeSteps:
 
 
 async def _stopped_by_others(ctx: StepContext) -> bool:
-    """Whether an operator has restarted the node as requested, perhaps while Shardlift did not run."""
+    """Return whether an operator has already restarted the node, possibly while Shardlift was not running."""
     known = ctx.evidence_of(SubStep.SAFETY_CHECK).get("ephemeral_id")
     return ctx.policy.operated and all(member.ephemeral_id != known for member in await ctx.engine.nodes())

@@ -1,4 +1,4 @@
-"""The work on the host of a node. Each task says who does it: Shardlift, a person, or the operator's program."""
+"""Operations on a node's host, performed by Shardlift, an operator or a host command, depending on the task."""
 
 from typing import Protocol
 
@@ -10,9 +10,9 @@ from shardlift.model import Policy
 
 
 class HostWork(Protocol):
-    """What sub-steps 5 to 12 need done, in their order. A restart has `script_and_reboot` instead of `replace`.
+    """The host operations of sub-steps 5 to 12, in order. Each is safe to repeat after a crash.
 
-    Each method may run again after a crash.
+    A restart uses `script_and_reboot` instead of `replace`.
     """
 
     async def backup(self, ctx: StepContext, /) -> Outcome: ...

@@ -1,4 +1,4 @@
-"""Shardlift itself works on the host: over SSH, on this machine, or in the simulator."""
+"""Host operations that Shardlift performs itself: over SSH, locally or in the simulator."""
 
 from __future__ import annotations
 
@@ -17,17 +17,17 @@ from shardlift.system.program import said
 from shardlift.text.printed import named
 from shardlift.text.readable import counted
 
-_PROCESS_LOOK_S = 2.0  # each look costs the host processor time, which its engine needs now
+_PROCESS_LOOK_S = 2.0  # each check takes CPU time from the booting engine
 
 
 class ByDriver:
-    """Implements `HostWork` with calls of the driver. The host records what it has done for this task."""
+    """Implements `HostWork` with driver calls. The host records which operations it has completed for the task."""
 
     async def backup(self, ctx: StepContext) -> Outcome:
         ctx.check_lease()
         backup = await ctx.driver.backup(ctx.node, key=ctx.task_id)
         host = ctx.plan.host
-        if host is not None and host.address != ctx.node.address:  # bring what operators edited since the task began
+        if host is not None and host.address != ctx.node.address:  # copy any edits made since the task started
             await ctx.machines.move_in(ctx.node, host, key=ctx.task_id, zone=ctx.plan.to_zone)
         plugins = [f"{plugin.name} {plugin.version}" for plugin in backup.plugins]
         content = f"{counted(len(backup.files), 'file')} and {counted(len(plugins), 'plugin name')}"
@@ -99,7 +99,7 @@ class ByDriver:
 
     async def restore(self, ctx: StepContext) -> Outcome:
         ctx.check_lease()
-        if ctx.plan.host is not None:  # first of all: what the node needs must not be removed with the rest of the task
+        if ctx.plan.host is not None:  # first, so that the task's cleanup cannot remove what the node needs
             await ctx.machines.set_enabled(ctx.node, key=ctx.task_id, enabled=True)
         restored = await ctx.driver.restore(ctx.node, ctx.image, key=ctx.task_id, zone=ctx.plan.to_zone)
         diffs = restored.diffs
@@ -180,7 +180,7 @@ async def confirm_data_paths(ctx: StepContext) -> None:
 
 
 async def _leave_note(ctx: StepContext) -> None:
-    """Tell whoever finds the node stopped what to do, on each host where it could start."""
+    """Write instructions for an operator who finds the node stopped, on each host where it could start."""
     lines = await note_for(ctx)
     for address in dict.fromkeys((ctx.node.address, (ctx.plan.host or ctx.node).address)):
         ctx.check_lease()
@@ -209,7 +209,7 @@ async def _run_script(ctx: StepContext) -> dict[str, object]:
 
 
 async def _require_not_red(ctx: StepContext) -> None:
-    """Other nodes serve all shards of this node, so the cluster must not be red without it."""
+    """Fail if the cluster is red while the node is down, because other nodes should be serving all its shards."""
     health = await ctx.engine.health()
     if health.status is Health.RED:
         raise StepFailedError(

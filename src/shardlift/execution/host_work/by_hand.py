@@ -1,4 +1,7 @@
-"""A person works on the host (`--by-hand`), and may take any time. Until the stop, the node works as usual."""
+"""Host operations that an operator performs manually (`--by-hand`).
+
+There is no timeout, and the node keeps working normally until it is stopped.
+"""
 
 from __future__ import annotations
 
@@ -34,12 +37,12 @@ from shardlift.planning.rules.returning import copies_can_return
 from shardlift.text.printed import named
 from shardlift.text.remedy import get_commands, read_remedy
 
-# The rule copies_can_return reads the whole cluster, and a person may take days.
+# The copies_can_return rule reads the whole cluster, and an operator may take days.
 _RULE_S = 15.0
 
 
 class ByHand(ByOthers):
-    """Implements `HostWork` by telling an operator what to do between stop and start, and waiting for it."""
+    """Implements `HostWork` by showing instructions to an operator and waiting until they are carried out."""
 
     async def stop(self, ctx: StepContext) -> Outcome:
         todo, watch = "", _Watch(ctx)
@@ -53,7 +56,7 @@ class ByHand(ByOthers):
                     )
                 if members is None:
                     continue
-                if not todo or not ctx.plan.fresh_data:  # a node that stops no longer says where its data is
+                if not todo or not ctx.plan.fresh_data:  # a stopping node no longer reports its data paths
                     todo = await _todo(ctx, members.get(ctx.node.name))
                 if await watch.may_stop():
                     then = "Shardlift continues when the node has rejoined"
@@ -66,7 +69,10 @@ class ByHand(ByOthers):
     script_and_reboot = replace
 
     async def start(self, ctx: StepContext) -> Outcome:
-        """If the old version runs again, for example after a reboot of the host, the person has to stop it again."""
+        """Wait for the node to rejoin with the target version.
+
+        If the old version starts again, for example after a reboot, the operator is prompted to stop it again.
+        """
         todo, watch = read_remedy(ctx.evidence_of(SubStep.NODE_SHUTDOWN), "todo") or await _todo(ctx, None), _Watch(ctx)
         async for _ in ctx.rounds(math.inf, pause_last_s=JOIN_PAUSE_S):
             members = None
@@ -99,7 +105,7 @@ class ByHand(ByOthers):
 
 
 class _Watch:
-    """Checks repeatedly whether the running node may stop, and asks the operator to wait while it may not."""
+    """Repeatedly checks whether the node can be stopped safely, and tells the operator to wait if it cannot."""
 
     def __init__(self, ctx: StepContext) -> None:
         self._ctx = ctx
@@ -122,7 +128,7 @@ class _Watch:
         return self._problem is None
 
     async def _read_problem(self) -> str | None:
-        """Return why the node may not stop now. The last copies of new indices begin to leave it."""
+        """Return why the node cannot stop now, or None. Also starts relocating the last copies of new indices."""
         ctx = self._ctx
         if ctx.rejects is not None:  # someone may have removed it
             await ctx.undo_log.add_token(EXCLUDE_NAME, ctx.node.name)
@@ -149,7 +155,10 @@ class _Watch:
         return self._no_return
 
     async def _hold(self, *, held: bool) -> None:
-        """Hold the allocation only while the node may stop. Otherwise the missing replicas could not return."""
+        """Hold or release shard allocation.
+
+        It is held only while the node can stop. Otherwise missing replicas could not recover.
+        """
         if held is self._held:
             return
         self._held = held
@@ -180,7 +189,7 @@ async def _data_paths(ctx: StepContext, member: NodeSeen | None) -> str:
 
 
 async def _ask(ctx: StepContext, reason: str, todo: str, **more: str) -> None:
-    """Show what a person has to do, for as long as they do not."""
+    """Report that the task is waiting for the operator to carry out an instruction."""
     evidence: dict[str, object] = {"task_id": ctx.task_id, "node": ctx.node.name, "todo": todo, **more}
     evidence["commands"] = list(get_commands(todo))
     await ctx.report(Wait(WaitKind.HOST, reason, evidence).as_progress())
@@ -192,7 +201,7 @@ async def _ask_to_fix(ctx: StepContext, problem: str) -> None:
 
 @asynccontextmanager
 async def _asking(ctx: StepContext, respect: Callable[[StepContext], Awaitable[None]]) -> AsyncIterator[None]:
-    """Ask the person to rename a node if several have one name."""
+    """Prompt the operator to rename a node if several nodes have the same name."""
     try:
         yield
     except SameNameError as error:
@@ -201,12 +210,12 @@ async def _asking(ctx: StepContext, respect: Callable[[StepContext], Awaitable[N
 
 
 async def _respect_wishes(ctx: StepContext) -> None:
-    """Raise AbortedError or SuspendedError if somebody wants it. The node still runs."""
+    """Raise AbortedError or SuspendedError if an operator requested it while the node is still running."""
     control = await ctx.control()
     if control.aborting:
         raise AbortedError("an operator aborted the task before the node was stopped")
     if control.paused:
-        # Until someone resumes the task, the node takes part as usual. Without an answer, the pause begins later.
+        # The node serves normally while the task is paused. If the cluster does not respond, the pause starts later.
         with suppress(EngineError):
             await ctx.undo_log.restore(key=ALLOCATION_ENABLE)
             await ctx.load_balancer.restore()
@@ -214,7 +223,7 @@ async def _respect_wishes(ctx: StepContext) -> None:
 
 
 async def _respect_abort(ctx: StepContext) -> None:
-    """End the task if somebody wants it. The node is down, and perhaps nobody can start it."""
+    """Fail the task if an abort was requested. The node is down, and it may be impossible to start it."""
     if (await ctx.control()).aborting:
         raise StepFailedError(
             f"an operator aborted the task before {named(ctx.node.name)} had rejoined running {ctx.image.reference}",
@@ -223,7 +232,7 @@ async def _respect_abort(ctx: StepContext) -> None:
 
 
 async def _others_down(ctx: StepContext, members: Mapping[str, NodeSeen] | None) -> list[str]:
-    """Return the other nodes that are down. Without a master, only the nodes themselves know."""
+    """Return the other nodes that are down. If there is no master, query each node directly."""
     others = [node.name for node in ctx.cluster.nodes if node.name not in ctx.away]
     if members is not None:
         return [name for name in others if name not in members]

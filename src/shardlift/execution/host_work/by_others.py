@@ -1,6 +1,6 @@
-"""What an operator and a program have in common when they work on a host.
+"""Shared logic for host operations that an operator or a host command performs.
 
-Shardlift verifies their work in the cluster, and does not rely on what they report.
+Shardlift verifies the result in the cluster instead of relying on what they report.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from shardlift.model import NodeSeen, SubStep
 
 
 class ByOthers:
-    """Skips backup, configuration and plugins: whoever replaces the engine takes care of them."""
+    """Base class that leaves backup, configuration and plugins to whoever replaces the engine."""
 
     async def backup(self, _ctx: StepContext) -> Outcome:
         return Outcome("Left to the operator or the host command.")
@@ -22,7 +22,7 @@ class ByOthers:
 
 
 async def members_of(ctx: StepContext) -> Mapping[str, NodeSeen] | None:
-    """Return the members by name. None if the cluster does not answer: silence does not mean that a node is down."""
+    """Return the cluster's nodes by name, or None if it is unreachable, which does not mean that a node is down."""
     try:
         return {member.name: member for member in await ctx.engine.nodes()}
     except SameNameError:
@@ -32,12 +32,15 @@ async def members_of(ctx: StepContext) -> Mapping[str, NodeSeen] | None:
 
 
 def has_stopped(ctx: StepContext, member: NodeSeen | None) -> bool:
-    """Whether the process that the safety check has seen is gone. A new one may run already."""
+    """Return whether the process seen by the safety check has exited. A new one may already be running."""
     return member is None or member.ephemeral_id != ctx.evidence_of(SubStep.SAFETY_CHECK).get("ephemeral_id")
 
 
 async def is_gone(ctx: StepContext, members: Mapping[str, NodeSeen] | None) -> bool:
-    """Whether the node has stopped. In a downtime, no cluster is left to say so. Its arrival proves it later."""
+    """Return whether the node has stopped.
+
+    During a full-cluster restart, there is no cluster left to confirm this. The node's later rejoin proves it.
+    """
     if members is not None:
         return has_stopped(ctx, members.get(ctx.node.name))
     name = ctx.node.name
@@ -45,7 +48,7 @@ async def is_gone(ctx: StepContext, members: Mapping[str, NodeSeen] | None) -> b
 
 
 async def arrival(ctx: StepContext, member: NodeSeen | None) -> Outcome | None:
-    """Return the end of the start once the node is in the cluster as a new process with the target version."""
+    """Return the sub-step result if the node has rejoined as a new process with the target version, else None."""
     if member is None or not has_stopped(ctx, member):
         return None
     if (member.engine, member.version) != (ctx.image.engine, ctx.image.version):
@@ -53,12 +56,12 @@ async def arrival(ctx: StepContext, member: NodeSeen | None) -> Outcome | None:
     back = f"The node rejoined running {member.engine} {member.version}"
     if ctx.plan.host is not None:
         await ctx.relocate(_host(member.address))
-    elif ctx.node.rest_url is not None:  # adopted: a new container or DHCP may have given it another address
+    elif ctx.node.rest_url is not None:  # an adopted node may get a new address from DHCP or a new container
         try:
             place = (await ctx.engine.places()).get(member.name)
         except EngineError:
             place = None
-        if place is None:  # it has not answered yet
+        if place is None:  # it has not responded yet
             return None
         if (address := _host(place[0])) not in {"", ctx.node.address}:
             await ctx.relocate(address)

@@ -1,4 +1,4 @@
-"""The operator's program works on the host (`--host-command`). Shardlift runs it once for each action."""
+"""Host operations that the user's script performs (`--host-command`). It is run once for each action."""
 
 from __future__ import annotations
 
@@ -19,25 +19,28 @@ from shardlift.system.program import run_program, said
 from shardlift.text.printed import named
 from shardlift.text.remedy import advise
 
-# While the program runs, the progress of the sub-step has these: the home whose server runs it, and until when it may
-# run. If this server is lost, the program goes on, and only a server of the same home sees its end.
+# Progress keys while the script runs: the state directory ID of the server that runs it, and its deadline. If that
+# server is lost, the script keeps running, and only a server with the same state directory can see it exit.
 _HOME, _UNTIL = "program_home", "program_until"
-# The clocks of two machines may differ by so much.
+# The maximum clock difference between two machines.
 _CLOCKS_S = 30
 # Evidence of a rejection: the canary would not form its own cluster if it started with an empty data path.
 CANNOT_BOOTSTRAP = "cannot_bootstrap"
 
 
 def program_in(progress: Mapping[str, object]) -> Mapping[str, object]:
-    """Return what the progress of an interrupted sub-step says about a program that may still run."""
+    """Extract the details of a possibly still running host command from an interrupted sub-step's progress."""
     return {key: progress[key] for key in (_HOME, _UNTIL) if key in progress}
 
 
 class ByProgram(ByOthers):
-    """Implements `HostWork` by running the operator's program."""
+    """Implements `HostWork` by running the user's script."""
 
     async def backup(self, ctx: StepContext) -> Outcome:
-        """Exit code 0 does not prove that a script supports rejections: it may ignore unknown actions."""
+        """Run the script's `fetch` action for a rejection; otherwise do nothing.
+
+        Exit code 0 does not prove that the script supports rejections, because it may ignore unknown actions.
+        """
         if ctx.rejects is None:
             return await super().backup(ctx)
         evidence = await _run(ctx, "fetch")
@@ -94,19 +97,19 @@ class ByProgram(ByOthers):
 async def _members(ctx: StepContext) -> Mapping[str, NodeSeen] | None:
     try:
         return await members_of(ctx)
-    except SameNameError as error:  # a program cannot rename a node
+    except SameNameError as error:  # a script cannot rename a node
         raise StepFailedError(error.message, remedy=advise("{}; then try again", error.remedy)) from None
 
 
 async def _run(ctx: StepContext, action: str) -> dict[str, object]:
-    """Run the program for this node. Return exit code, duration and output. Raises StepFailedError."""
+    """Run the host command for this node, and return its exit code, duration and output. Raises StepFailedError."""
     command, home = ctx.policy.host_command, home_id(ctx.settings.home)
     if ctx.other_program.get(_HOME, home) != home:
         await _wait_for_other(ctx)
     limit_s = ctx.settings.host_command_timeout_s
     what = f"your script {command[0]} to {action} the node"
     stopping = {STOPPING: True} if action == "stop" else {}
-    while True:  # after a suspension, the recorded time would end while the program may still run
+    while True:  # after a suspension, the recorded deadline could pass while the script is still running
         begun_s, until = ctx.clock.elapsed_s(), ctx.clock.now() + timedelta(seconds=limit_s + _CLOCKS_S)
         await ctx.report({"waiting_for": what, _HOME: home, _UNTIL: until.isoformat(), **stopping})
         if not await ctx.recheck_stop() and ctx.clock.elapsed_s() - begun_s < _CLOCKS_S / 2:
@@ -145,7 +148,7 @@ async def _run(ctx: StepContext, action: str) -> dict[str, object]:
 
 
 async def _wait_for_other(ctx: StepContext) -> None:
-    """Wait for as long as the program of a lost server may run. Two at once could break the host."""
+    """Wait out the deadline of a script started by a lost server, because two concurrent runs could break the host."""
     until = datetime.fromisoformat(str(ctx.other_program[_UNTIL]))
     reason = f"your script, which was started by a server that has since stopped: it may run until {until:%H:%M:%S} UTC"
     await ctx.report({"waiting_for": reason, **ctx.other_program})

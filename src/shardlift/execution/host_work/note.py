@@ -1,4 +1,4 @@
-"""The note on the host of a stopped node. It tells an operator how to finish the node if Shardlift is lost."""
+"""The note left on a stopped node's host, which tells an operator how to continue if Shardlift is unavailable."""
 
 from __future__ import annotations
 
@@ -13,7 +13,10 @@ from shardlift.text.printed import command, named, request
 
 
 async def note_for(ctx: StepContext) -> tuple[str, ...]:
-    """Return the lines for the host of the node. Call it when all settings for the node's stop are in the undo log."""
+    """Return the lines of the recovery note for the node's host.
+
+    Call this after all setting changes for the node's stop are in the undo log.
+    """
     lines = [
         f"Task {ctx.task_id} is working on node {named(ctx.node.name)} of cluster {named(ctx.cluster.name)}.",
         f"To continue it, run this on {named(socket.gethostname())}, with SHARDLIFT_HOME={ctx.settings.home}:",
@@ -35,9 +38,10 @@ async def note_for(ctx: StepContext) -> tuple[str, ...]:
 
 
 def _requests(changes: Iterable[SettingChange]) -> Iterator[str]:
-    """Yield the requests that revert these changes, which come newest first. So the oldest value of a key counts.
+    """Yield the REST requests that revert the given setting changes.
 
-    No exclusion from voting lasts until a stop.
+    The changes come newest first, so the oldest value of a key wins. Voting exclusions are omitted, because none is
+    still in place when a node stops.
     """
     before: dict[tuple[str, str], str | None] = {}
     for change in changes:

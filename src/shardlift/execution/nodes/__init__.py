@@ -1,1 +1,1 @@
-"""What sub-steps do with nodes: check that one may stop, wait for it, add spare ones, and roll failed ones back."""
+"""Node operations for sub-steps: stop checks, waiting for joins, spare nodes, and reverting failed nodes."""

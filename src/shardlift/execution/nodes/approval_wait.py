@@ -11,7 +11,10 @@ from shardlift.planning.rejection import find_version_obstacle
 
 
 def describe_approval_wait(ctx: StepContext, canary: NodeSeen, held: int | None = None, missing: str = "") -> Wait:
-    """Return the wait without an offer to reject. `held`: the canary's shard copies, or None if that is unknown."""
+    """Build the wait status of a canary that needs approval, without offering a rejection.
+
+    `held`: the number of shard copies on the canary, or None if unknown.
+    """
     reason = f"approval; the canary is running {canary.engine} {canary.version}, and receives no "
     took = f"more shards until then; it received {held} when it was started after the task had failed"
     reason += took if held else "shards until then"
@@ -25,7 +28,7 @@ def describe_approval_wait(ctx: StepContext, canary: NodeSeen, held: int | None 
 
 
 async def observe_approval_wait(ctx: StepContext, canary: NodeSeen) -> Wait:
-    """Return the wait for the cluster's current state. Raises EngineError."""
+    """Build the canary's approval wait status from the cluster's current state. Raises EngineError."""
     held, missing = await canary_copies(ctx)
     wait = describe_approval_wait(ctx, canary, held, missing)
     if held or not await _can_revert(ctx):
@@ -34,7 +37,7 @@ async def observe_approval_wait(ctx: StepContext, canary: NodeSeen) -> Wait:
 
 
 async def _can_revert(ctx: StepContext) -> bool:
-    """Return whether the versions allow a rejection. Passing obstacles, such as a node that is down, do not count."""
+    """Return whether the node versions allow a rejection. Temporary obstacles, such as a down node, are ignored."""
     if ctx.plan.lacks_old_version:
         return False
     # A spare node and a repaired node also run the new version.

@@ -1,4 +1,4 @@
-"""The error of a sub-step whose engine process has ended by itself."""
+"""Error reporting for an engine process that exited unexpectedly."""
 
 from __future__ import annotations
 
@@ -11,7 +11,10 @@ from shardlift.text.log_cause import refused_option
 
 
 async def engine_ended(ctx: StepContext, node: Node, what: str, *, remedy: str, **evidence: object) -> StepFailedError:
-    """Return the error with the cause that the host has recorded. `what`: which process ended, and before what."""
+    """Build the error for an unexpected engine exit, with the cause that the host recorded.
+
+    `what` describes which process exited, and at what point.
+    """
     cause = ""
     with suppress(DriverError):  # the exit is the failure to report, even if the host cannot explain it
         cause = await ctx.hosts.explain_exit(node)

@@ -1,4 +1,4 @@
-"""Waits until a node joins, with a long poll of the cluster health."""
+"""Waiting for a node to join, by long-polling the cluster health."""
 
 from __future__ import annotations
 
@@ -9,14 +9,14 @@ from shardlift.errors import EngineError
 from shardlift.execution.context import StepContext
 
 _WAIT_S = 2.0
-# For `StepContext.rounds`, if each round waits here.
+# The delay for `StepContext.rounds` when each iteration already waits here.
 JOIN_PAUSE_S = 0.1
 
 
 async def another_joins(ctx: StepContext, members: Sized | None) -> bool:
-    """Wait up to two seconds until the cluster has more nodes than these, and return whether it has.
+    """Wait up to two seconds for another node to join the cluster, and return whether one did.
 
-    `members`: None if the cluster has not answered.
+    `members`: the current nodes, or None if the cluster did not respond.
     """
     until_s = ctx.clock.elapsed_s() + _WAIT_S
     if members is not None:

@@ -1,4 +1,4 @@
-"""Finds out why a node that runs is not in the cluster under its name, and whether it has lost its data."""
+"""Diagnostics for a running node that has not joined under its own name, or has lost its data."""
 
 from __future__ import annotations
 
@@ -12,7 +12,10 @@ from shardlift.text.printed import named
 
 
 async def why_missing(engine: Engine, node: Node, nodes: Iterable[Node], members: Mapping[str, NodeSeen]) -> str | None:
-    """Return what is wrong and what to do, None if nothing is known. `nodes`: those that the cluster should have."""
+    """Explain why a node has not joined and how to fix it, or return None if the cause is unknown.
+
+    `nodes`: the nodes that the cluster should have.
+    """
     own, known = named(node.name), {one.name for one in nodes}
     host = node.address if ":" not in node.address else f"[{node.address}]"
     address = f"{host}:{node.transport_port}"
@@ -26,7 +29,7 @@ async def why_missing(engine: Engine, node: Node, nodes: Iterable[Node], members
 
 
 async def why_stray(engine: Engine, node: Node) -> str | None:
-    """Return what to do if the node responds, but with the UUID of a different cluster."""
+    """Return the problem and its remedy if the node reports a different cluster UUID, otherwise None."""
     if not await engine.is_stray(node.name):
         return None
     return (
@@ -37,14 +40,14 @@ async def why_stray(engine: Engine, node: Node) -> str | None:
 
 
 async def require_not_stray(engine: Engine, nodes: Iterable[Node]) -> None:
-    """Raise StepFailedError if one of these nodes has formed a new cluster. It would never join."""
+    """Raise StepFailedError if any of the nodes has formed a new cluster, because it would never join."""
     for node in nodes:
         if problem := await why_stray(engine, node):
             raise StepFailedError(problem, remedy="try again when the node has rejoined with its data")
 
 
 def lost_its_data(ctx: StepContext, member: NodeSeen) -> dict[str, object]:
-    """Return the evidence that a node has rejoined with an empty data path although it was to keep it, or nothing."""
+    """Return evidence if the node unexpectedly rejoined with an empty data path, otherwise an empty dict."""
     before = ctx.evidence_of(SubStep.SAFETY_CHECK).get("node_id")
     keeps_data = not (ctx.plan.fresh_data or ctx.plan.host or ctx.rejects)
     return {WITHOUT_DATA: True} if keeps_data and before not in {None, member.id} else {}

@@ -1,4 +1,4 @@
-"""Which of its former plugins a node lacks."""
+"""Detection of plugins that a node had before the upgrade and now lacks."""
 
 from __future__ import annotations
 
@@ -9,7 +9,10 @@ from shardlift.releases.built_in import is_built_in
 
 
 def missing_plugins(backup: Mapping[str, object], image: Image, present: Iterable[PluginSeen]) -> list[str]:
-    """Return the plugins of the backup that are neither present nor a part of the image. `backup`: its evidence."""
+    """Return the previously installed plugins that are neither installed now nor built into the image.
+
+    `backup`: the evidence of the configuration backup.
+    """
     before = backup.get("plugins", [])
     assert isinstance(before, list), "the backup writes a list"
     wanted = {name for one in before if not is_built_in(name := str(one).split(" ", 1)[0], image)}

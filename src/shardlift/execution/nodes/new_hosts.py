@@ -1,4 +1,4 @@
-"""The hosts to which the nodes of a task move: all are ready before the first node stops."""
+"""Preparation of the hosts that nodes move to. All must be ready before the first node stops."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def yet_to_move(context: ClusterContext, task: Task) -> list[NodePlan]:
 async def prepare_new_hosts(
     context: ClusterContext, undo_log: UndoLog, task: Task, plans: Sequence[NodePlan]
 ) -> dict[str, DriverError]:
-    """Prepare the new hosts of these nodes at once. Return why some cannot take their node, by its name."""
+    """Prepare the nodes' new hosts in parallel, and return any errors by node name."""
     for host in (plan.host for plan in plans if plan.host):
         await undo_log.begin_on_hosts(host.source, host.address)
 
@@ -37,7 +37,10 @@ async def prepare_new_hosts(
 
 
 async def write_forced_zones(context: ClusterContext, task: Task) -> tuple[str, ...]:
-    """After the last node: give the nodes' files the new forced zones. Return a line for each that fails."""
+    """Write the new forced zones to the nodes' configuration files after the last node has moved.
+
+    Returns a message for each node where that fails.
+    """
     plan = task.plan
     if plan.forced is None or task.policy.operated or not isinstance(context.hosts, Machines):
         return ()

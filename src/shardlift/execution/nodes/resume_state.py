@@ -1,12 +1,11 @@
-"""What a restarted executor learns about half-upgraded nodes: which run, which are down, and who started them.
+"""Inspection of half-upgraded nodes when a task resumes: which are running, which are down, and who started them.
 
-If a person finds a node down, that person starts it. But perhaps the task had stopped it for a change. Then Shardlift
-must stop the node again, with all protection: it may have taken copies, be the elected master, or have clients. So the
-journal reopens its sub-steps up to the shutdown, in one write. The later ones continue where they were.
+An operator who finds a node down is likely to start it, even if the task had stopped it for a change. Shardlift must
+then stop it again with all safeguards, because it may hold shard copies, be the elected master, or have clients. The
+journal therefore reopens its sub-steps up to the shutdown, in one write. Later sub-steps keep their state.
 
-But if that person has finished the node, it stays up: it is in the cluster, and has all that the task wants for it.
-
-A half-upgraded node that is down, or not in the cluster, has nothing to protect. It might not even be able to join.
+If the operator has completed the node, so that it is in the cluster and matches the plan, it stays up. A half-upgraded
+node that is down or outside the cluster needs no safeguards, and might not even be able to join.
 """
 
 from __future__ import annotations
@@ -26,20 +25,20 @@ from shardlift.model import ALLOCATION_ENABLE, Cluster, Image, NodePlan, NodeSee
 from shardlift.store.journal import Journal
 
 _log = structlog.get_logger(__name__)
-# The safety check records these for the node that stops. The rejoin recognizes the new process by them.
+# The safety check records these for the node that will stop. The rejoin uses them to recognize the new process.
 _IDENTITY = ("ephemeral_id", "node_id", "version")
 
 
 def identity_in(evidence: Mapping[str, object]) -> dict[str, object]:
-    """Return what a skipped sub-step must keep of its earlier evidence."""
+    """Return the evidence fields that identify the node's process, which a skipped sub-step must preserve."""
     return {key: evidence[key] for key in _IDENTITY if key in evidence}
 
 
 @dataclass(frozen=True, slots=True)
 class ResumeState:
-    """Reads the processes and the rows of nodes, and reopens rows here and in the journal.
+    """Reconciles recorded sub-steps with the nodes' actual state, reopening them in memory and in the journal.
 
-    `finished`: the nodes that a person has finished, as `groups` has found them.
+    `finished`: the nodes that an operator completed manually, as detected by `groups`.
     """
 
     task_id: str
@@ -53,11 +52,11 @@ class ResumeState:
     finished: set[str] = field(default_factory=set)
 
     def change_begun(self, name: str) -> bool:
-        """Whether Shardlift has begun to change the node on its host. Then an abort waits for the node."""
+        """Return whether Shardlift has started changing the node. If so, an abort waits until the node is done."""
         return self.rows[name, SubStep.NODE_REPLACEMENT].begin is not None
 
     def untouched(self, batch: tuple[NodePlan, ...]) -> bool:
-        """Whether no sub-step of these nodes has begun."""
+        """Return whether no sub-step has started for any node of the batch."""
         waiting = all(self.rows[plan.name, step].status is StepStatus.WAITING for plan in batch for step in SubStep)
         return waiting and not any(self.change_begun(plan.name) for plan in batch)
 
@@ -65,7 +64,7 @@ class ResumeState:
         return await self.hosts.process(self.cluster.node(name)) is not None
 
     async def stopped_meanwhile(self, name: str) -> bool:
-        """Whether somebody has stopped the node as requested, perhaps while Shardlift did not run."""
+        """Return whether an operator has already stopped the node, possibly while Shardlift was not running."""
         if name in self.finished:
             return True
         known = self.rows[name, SubStep.SAFETY_CHECK].evidence.get("ephemeral_id")
@@ -74,7 +73,7 @@ class ResumeState:
         return all(member.ephemeral_id != known for member in await self.engine.nodes())
 
     async def groups(self, batch: tuple[NodePlan, ...]) -> tuple[tuple[NodePlan, ...], ...]:
-        """Split the batch: nodes that are down go first, because a retry may come hours after the failure."""
+        """Split the batch so that down nodes are handled first, because a retry may come hours after the failure."""
         if self.untouched(batch):
             return (batch,)
         self.finished.update([plan.name for plan in batch if await self._is_finished(plan)])
@@ -88,11 +87,11 @@ class ResumeState:
         return tuple(tuple(group) for group in (down, up) if group)
 
     async def nothing_to_protect(self, name: str, step: SubStep) -> Outcome | None:
-        """Return the outcome of a protecting sub-step for a half-upgraded node that is down or not in the cluster.
+        """Return the result to record if the sub-step can be skipped, or None if it has to run.
 
-        A finished node needs neither its stop nor its replacement. Return None if the sub-step has to run. A node that
-        hangs may be missing from the list of nodes while its copies still count. The shutdown itself always looks
-        again. Raises EngineError.
+        Safeguards are skipped for a half-upgraded node that is down or not in the cluster. A manually completed node
+        needs neither its shutdown nor its replacement. A hung node may be missing from the node list while its copies
+        still count. The shutdown itself always checks again. Raises EngineError.
         """
         if name in self.finished and step in {SubStep.NODE_SHUTDOWN, SubStep.NODE_REPLACEMENT}:
             return Outcome(
@@ -108,7 +107,7 @@ class ResumeState:
         )
 
     def remedy(self, name: str, step: SubStep) -> str:
-        """Return a second remedy if a half-upgraded node that someone started cannot stop again. Else return ""."""
+        """Return extra advice if a manually started, half-upgraded node cannot stop again, else an empty string."""
         if step > SubStep.NODE_SHUTDOWN or not self.change_begun(name):
             return ""
         return (
@@ -122,7 +121,7 @@ class ResumeState:
         return any(copy.node == name for copy in await self.engine.shards())
 
     async def _is_finished(self, plan: NodePlan) -> bool:
-        """Whether someone has started the node since its stop began, and nothing is left that needs another stop."""
+        """Return whether the node was started after its shutdown, with no remaining work that needs another stop."""
         name, hosts = plan.name, self.hosts
         stopped = self.rows[name, SubStep.NODE_SHUTDOWN].status in {StepStatus.RUNNING, StepStatus.SUCCESS}
         if self.operated or not isinstance(hosts, Driver) or not stopped:
@@ -132,15 +131,15 @@ class ResumeState:
         member = next((one for one in await self.engine.nodes() if one.name == name), None)
         if member is None or not self._is_as_planned(plan, member):
             return False
-        # The host's files do not tell: an engine loads its plugins only at its start.
+        # Check the running node rather than the host's files, because an engine loads plugins only at startup.
         missing = missing_plugins(self.rows[name, SubStep.CONFIGURATION_BACKUP].evidence, self.image, member.plugins)
         return not missing and await self._host_is_done(plan, hosts)
 
     async def _host_is_done(self, plan: NodePlan, hosts: Driver) -> bool:
-        """Whether the host has had all the work that needs a stopped node."""
+        """Return whether all host operations that require a stopped node are complete."""
         name, node = plan.name, self.cluster.node(plan.name)
         upgrades = node.image_id != self.image.id
-        if upgrades and await hosts.current_image(node) != self.image.id:  # a half installed package has no image
+        if upgrades and await hosts.current_image(node) != self.image.id:  # a half-installed package has no image
             return False
         # Shardlift writes the whole configuration of its own nodes, and only while they are stopped.
         if isinstance(hosts, Provisioner) and (upgrades or plan.fresh_data or plan.to_zone):
@@ -153,7 +152,7 @@ class ResumeState:
         )
 
     def _is_as_planned(self, plan: NodePlan, member: NodeSeen) -> bool:
-        """Whether the member is a new process, with the version, the zone and the disk of the plan."""
+        """Return whether the node is a new process with the planned version, zone and data directory."""
         before = self.rows[plan.name, SubStep.SAFETY_CHECK].evidence
         if member.ephemeral_id == before.get("ephemeral_id"):
             return False
@@ -165,12 +164,12 @@ class ResumeState:
             return self.cluster.node(plan.name).address == plan.host.address
         if not plan.fresh_data or self._done(plan.name, SubStep.NODE_REPLACEMENT):
             return True
-        return member.id != before.get("node_id", member.id)  # an empty data folder gives a node a new id
+        return member.id != before.get("node_id", member.id)  # an empty data directory gives a node a new ID
 
     async def _reopen_started(self, batch: tuple[NodePlan, ...]) -> None:
-        """Reopen the rows of nodes that someone started after Shardlift had stopped them for their upgrade.
+        """Reopen the sub-steps of nodes that were started externally after Shardlift had stopped them.
 
-        The other running nodes of the batch are reopened too: the results of their checks are just as old.
+        The batch's other running nodes are reopened too, because their check results are equally outdated.
         """
         unfinished = [
             plan.name
@@ -179,7 +178,7 @@ class ResumeState:
             and not all(self._done(plan.name, step) for step in range(SubStep.NODE_START))
         ]
         started = [name for name in unfinished if self._done(name, SubStep.NODE_SHUTDOWN) and await self.runs(name)]
-        if started and self.operated:  # the work on the host is complete, unless the old version runs again
+        if started and self.operated:  # the host work is complete, unless the old version is running again
             target = self.image.engine, self.image.version
             done = {one.name for one in await self.engine.nodes() if (one.engine, one.version) == target}
             started = [name for name in started if name not in done]
@@ -187,7 +186,7 @@ class ResumeState:
             return
         running = [name for name in unfinished if name in started or await self.runs(name)]
         _log.info("partially upgraded nodes were started, stopping them again", task=self.task_id, nodes=started)
-        if len(running) == len(batch):  # their replicas must return, or the safety check would wait for them in vain
+        if len(running) == len(batch):  # let their replicas recover, or the safety check would time out
             await UndoLog(self.journal, self.engine, self.task_id).restore(key=ALLOCATION_ENABLE)
         await self.journal.reopen(self.task_id, running, last=SubStep.NODE_SHUTDOWN)
         for name in running:

@@ -1,11 +1,12 @@
 """Spare nodes: extra nodes that exist only during a task.
 
-The strategy `surge` has spare nodes for shard copies. While masters change zones, a temporary master votes; it is a
-spare node without shards.
+The `surge` strategy uses spare nodes to hold shard copies. A temporary master is a spare node without shards, which
+votes while master nodes change zones.
 
-Shardlift writes a spare node to the undo log before it creates it, and closes that row after it has deleted everything.
-So after any crash the next process finds it: no spare node exists twice, and none is forgotten. It never stops with the
-only started copy of a shard (invariant 1): its copies move away first, or its data folder goes to another node.
+A spare node is written to the undo log before it is created, and that entry is closed after it is fully deleted. After
+a crash, the next process therefore neither duplicates nor forgets it. A spare node is never stopped while it has the
+only started copy of a shard (invariant 1): its copies are relocated first, or another node takes over its data
+directory.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ _HANDOVER_S = 60.0
 
 
 async def join_temporary_master(ctx: StepContext) -> None:
-    """Before a master stops, let its temporary master join, and wait until three others can vote.
+    """Add the temporary master before a master stops, and wait until three other nodes can vote.
 
     Does nothing if the plan has no temporary master for the node. Raises StepFailedError.
     """
@@ -48,10 +49,10 @@ async def join_temporary_master(ctx: StepContext) -> None:
 
 
 async def join_spare(ctx: StepContext, name: str) -> Node:
-    """Return the spare node with this name once it is in the cluster. Create it if needed. Raises StepFailedError."""
+    """Create the named spare node if needed, and return it once it has joined. Raises StepFailedError."""
     spare = await known_spare(ctx, name)
     if spare is not None and (spare.image_id != ctx.image.id or ctx.plan.spare_zone not in (None, spare.zone)):
-        await end_spare(ctx, spare)  # an earlier task to another image or zone left it
+        await end_spare(ctx, spare)  # left by an earlier task with a different image or zone
         spare = None
     if spare is None:
         spare = await _new_spare(ctx, name)
@@ -63,10 +64,10 @@ async def join_spare(ctx: StepContext, name: str) -> Node:
 
 
 async def take_over(ctx: StepContext) -> None:
-    """Stop the spare node and give its data folder to the stopped node. This copies no data.
+    """Stop the spare node and hand its data directory to the stopped node, without copying data.
 
-    For the cluster, the spare node restarts under the name of the node. So every shard on it needs a started copy on
-    another node. If an index created since has none, its copies move away first.
+    To the cluster, this looks like the spare node restarting under the node's name, so every shard on it needs a
+    started copy elsewhere. Shards of newly created indices that have none are relocated first.
     """
     assert ctx.plan.spare is not None, "only a node with a spare takes over"
     spare = await known_spare(ctx, ctx.plan.spare)
@@ -97,7 +98,7 @@ async def remove_unneeded_spare(ctx: StepContext) -> None:
 
 
 async def spares_left(undo_log: UndoLog) -> tuple[str, ...]:
-    """Return a line for each spare node that a failed task leaves."""
+    """Return a note for each spare node that a failed task leaves behind."""
     return tuple(
         f"the spare node {change.key} is kept for a retry; if you abort the task, Shardlift evacuates and removes it"
         for change in await undo_log.spares()
@@ -105,7 +106,7 @@ async def spares_left(undo_log: UndoLog) -> tuple[str, ...]:
 
 
 async def end_spares(ctx: StepContext) -> tuple[str, ...]:
-    """Evacuate and remove all spare nodes, outside of any sub-step. Return a line for each that has to stay."""
+    """Evacuate and remove all spare nodes, outside of any sub-step. Return a note for each that has to stay."""
 
     async def report(_progress: Mapping[str, object]) -> None:
         return None
@@ -144,7 +145,7 @@ async def end_spare(ctx: StepContext, spare: Node) -> None:
 
 
 async def _is_missed(spare_ctx: StepContext) -> bool:
-    """Whether the cluster may need the copies or the vote of a spare node whose process has ended."""
+    """Return whether the cluster may still need the shard copies or the vote of a stopped spare node."""
     if holds_data(spare_ctx.node, None):
         return (await spare_ctx.engine.health()).status is not Health.GREEN
     try:
@@ -155,7 +156,7 @@ async def _is_missed(spare_ctx: StepContext) -> bool:
 
 
 async def known_spare(ctx: StepContext, name: str) -> Node | None:
-    """Return the spare node with this name, from any task of the cluster."""
+    """Look up a spare node by name in the undo log, whichever task created it."""
     for change in await ctx.undo_log.spares():
         if change.key == name:
             return spare_from(change.ours)
@@ -186,7 +187,7 @@ async def _new_spare(ctx: StepContext, name: str) -> Node:
 
 
 async def _join(ctx: StepContext, spare: Node) -> None:
-    """Start the spare node if it is down, and wait until it is in the cluster and answers."""
+    """Start the spare node if it is down, and wait until it has joined the cluster and responds."""
     ctx.check_lease()
     process = await ctx.driver.start(spare)
     await ctx.report({"waiting_for": f"the spare node {spare.name} to join the cluster", "pid": process.pid})
@@ -194,7 +195,7 @@ async def _join(ctx: StepContext, spare: Node) -> None:
         try:
             members = {member.name: member for member in await ctx.engine.nodes()}
         except EngineError:
-            continue  # the next round tries again
+            continue  # retry on the next poll
         # If it crashed, the cluster may still list the old process while the new one boots.
         if spare.name in members and await ctx.engine.answers(spare.name):
             return
@@ -213,7 +214,7 @@ async def _wait_until_gone(ctx: StepContext, spare: Node) -> None:
     """Wait until the cluster notices that the node is gone. Until then its copies would count as started."""
     async for _ in ctx.rounds(_GONE_S):
         member = spare.name in {member.name for member in await ctx.engine.nodes()}
-        # One of these lists may still have the dead node when the other has dropped it.
+        # One list may still include the dead node after the other has dropped it.
         if not member and all(copy.node != spare.name for copy in await ctx.engine.shards()):
             return
     raise StepFailedError(
@@ -240,9 +241,9 @@ async def _leave_votes(spare_ctx: StepContext) -> None:
 
 
 async def _stop(spare_ctx: StepContext) -> None:
-    """Stop the spare node of this context.
+    """Stop the spare node.
 
-    Raises StepFailedError if it has the only started copy of a shard, or any copy while another node is away.
+    Raises StepFailedError if it has the only started copy of a shard, or any copy while another node is down.
     """
     with limit_pause(STOP_CHECK_VALID_S):
         await _require_may_stop(spare_ctx)
@@ -279,12 +280,12 @@ async def _remove(ctx: StepContext, spare: Node) -> None:
 
 
 def with_empty_node(ctx: StepContext, name: str) -> StepContext:
-    """Return the context with this node as the empty one, which shard copies move to."""
+    """Return a copy of the context in which the named empty node is the first choice for relocations."""
     return replace(ctx, upgraded_batches=(*ctx.upgraded_batches, frozenset({name})))
 
 
 def context_of_spare(ctx: StepContext, spare: Node, *, also_away: frozenset[str]) -> StepContext:
-    """Return a context in which sub-steps work on the spare node instead of its node."""
+    """Return a copy of the context in which sub-steps operate on the spare node."""
     plan = replace(
         ctx.plan, name=spare.name, drained=True, moves_last_copies=False, repair=False, canary=False, spare=None
     )
@@ -292,7 +293,7 @@ def context_of_spare(ctx: StepContext, spare: Node, *, also_away: frozenset[str]
 
 
 def _must_finish(ctx: StepContext) -> StepContext:
-    """Return the context for work that an abort must not interrupt. The task ends after it."""
+    """Return a copy of the context that ignores abort requests. The abort takes effect after that work."""
 
     async def control() -> Control:
         return replace(await ctx.control(), aborting=False)

@@ -1,4 +1,7 @@
-"""The last check before a node stops: no other node is away, the rest can elect a master, and no last copy is on it."""
+"""The final safety check before a node stops.
+
+No other node may be down, the rest must be able to elect a master, and the node must not hold a shard's last copy.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +20,7 @@ from shardlift.text.remedy import advise
 
 
 async def why_not_stop(ctx: StepContext) -> StepFailedError | None:
-    """Return why the node must not stop now, None if it may."""
+    """Return an error that explains why the node cannot stop now, or None if stopping is safe."""
     if ctx.rejects is not None:
         found = await present_obstacle(ctx.engine, ctx.cluster, ctx.node.name, ctx.image, ctx.plan.from_version)
         if found is not None:
@@ -44,7 +47,7 @@ async def why_not_stop(ctx: StepContext) -> StepFailedError | None:
 
 
 async def rule_input_for_stop(ctx: StepContext) -> RuleInput:
-    """Observe the cluster, and return the input with which the rules decide whether the node may stop now."""
+    """Observe the cluster and build the input for the rules that decide whether the node can stop."""
     return replace(
         await ctx.rule_input(await ctx.engine.observe()),
         node_plan=ctx.plan,
@@ -56,7 +59,10 @@ async def rule_input_for_stop(ctx: StepContext) -> RuleInput:
 
 
 def _missing(ctx: StepContext, away: list[str], members: tuple[NodeSeen, ...]) -> StepFailedError:
-    """A member of an adopted cluster that does not answer hangs, or someone has given it another address."""
+    """Build the error for nodes that have left the cluster or are not responding.
+
+    An adopted node that is still a member but does not respond is either hung or has a new address.
+    """
     adopted = {node.name: node for node in ctx.cluster.nodes if node.rest_url is not None}
     if not set(away) <= adopted.keys() & {member.name for member in members}:
         return StepFailedError(
@@ -77,7 +83,7 @@ def _missing(ctx: StepContext, away: list[str], members: tuple[NodeSeen, ...]) -
 
 
 async def _away(ctx: StepContext, members: tuple[NodeSeen, ...]) -> list[str]:
-    """Return the other nodes that are not in the cluster, and the voting ones that do not answer."""
+    """Return the other nodes that are not in the cluster, or are master-eligible and do not respond."""
     others = [member for member in members if member.name not in ctx.away]
     wanted = {node.name for node in ctx.cluster.nodes}
     if ctx.plan.spare is not None and ctx.plan.has_temporary_master:
@@ -89,9 +95,9 @@ async def _away(ctx: StepContext, members: tuple[NodeSeen, ...]) -> list[str]:
 
 
 async def _votes_short(ctx: StepContext, members: tuple[NodeSeen, ...]) -> str:
-    """Return why the remaining nodes could not elect a master, or nothing.
+    """Return why the remaining nodes could not elect a master, or an empty string if they could.
 
-    The engine may have changed the voting configuration since the safety check, while nodes left and came back.
+    The voting configuration may have changed since the safety check, as nodes left and rejoined.
     """
     if not any(member.master_eligible and member.name in ctx.away for member in members):
         return ""

@@ -1,8 +1,9 @@
-"""Votes while masters without data change zones: checked before each master stops, and before the temporary one goes.
+"""Quorum checks for moving dedicated masters between zones.
 
-If a voter leaves, the engine gives its vote to another master-eligible node (`Reconfigurator`). So with three masters
-and a temporary one, three can always vote. Two checks make sure of that: enough master-eligible nodes stay, and each
-node of the committed voting configuration is in the cluster.
+They run before each master stops, and before the temporary master is removed. When a voter leaves, the engine gives its
+vote to another master-eligible node (`Reconfigurator`), so with three masters and a temporary one, three can always
+vote. Two conditions ensure that: enough master-eligible nodes remain, and every node in the committed voting
+configuration is in the cluster.
 """
 
 from __future__ import annotations
@@ -20,19 +21,19 @@ _REMEDY = (
 
 
 async def votes_with(ctx: StepContext, extra: str) -> None:
-    """Wait until the temporary master has joined and three can vote without the node. Raises StepFailedError."""
+    """Wait until the temporary master has joined and three other nodes can vote. Raises StepFailedError."""
     await _until_enough(ctx, f"the master {ctx.node.name} cannot be stopped safely now", ctx.away, required=extra)
 
 
 async def votes_without(ctx: StepContext, extra: str) -> None:
-    """Wait until three can vote without the temporary master. Raises StepFailedError if it is still needed."""
+    """Wait until three nodes can vote without the temporary master. Raises StepFailedError if it is still needed."""
     await _until_enough(ctx, f"the temporary master {extra} cannot be removed yet", frozenset({extra}), required=None)
 
 
 async def _short(ctx: StepContext, leaving: frozenset[str], required: str | None) -> str:
-    """Return why fewer than three nodes can vote without those that are `leaving`, or "".
+    """Return why fewer than three nodes could vote once `leaving` are gone, or an empty string.
 
-    `required`: a node that must be in the cluster as a master-eligible one.
+    `required`: a node that must be a master-eligible member of the cluster.
     """
     members = await ctx.engine.nodes()
     voters = {member.name for member in members if member.master_eligible}

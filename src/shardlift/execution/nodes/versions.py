@@ -1,4 +1,4 @@
-"""Keeps a task from starting a version that it has not planned. A package or link can change at any time."""
+"""Guards against starting an unplanned engine version, because packages and symlinks can change at any time."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ from shardlift.text.remedy import advise
 
 
 class WrongRollbackVersionError(DriverError):
-    """The rollback data has another version than the rollback promises."""
+    """The rollback data contains a different version than expected."""
 
 
 async def require_same_version(ctx: StepContext) -> None:
-    """Raise StepFailedError if the task installs nothing on the node, and its host has another version.
+    """Raise StepFailedError if the task installs nothing on the node, but its host has a different version.
 
-    Call it before the stop. That includes a node that moves, because a failed move starts it on its old host.
+    Call this before the stop, even for a node that moves, because a failed move restarts it on its old host.
     """
     image, host = ctx.image, ctx.plan.host
     if ctx.policy.operated or not (ctx.restarts or ctx.node.image_id == image.id):
@@ -40,7 +40,7 @@ async def require_same_version(ctx: StepContext) -> None:
 
 
 async def start_planned_version(ctx: StepContext, node: Node, versions: Collection[Version] = ()) -> ProcessSeen:
-    """Start the node unless it is running. Raises DriverError if that would run none of these versions.
+    """Start the node unless it is running. Raises DriverError if its installed version is not in `versions`.
 
     The default is the task's version. A newer engine upgrades the data at its first start, which cannot be undone.
     """
@@ -57,9 +57,10 @@ async def start_planned_version(ctx: StepContext, node: Node, versions: Collecti
 
 
 async def verify_rollback_data(keeper: Keeper, node: Node, key: str, promised: Version) -> bool:
-    """Raise DriverError unless the rollback data is intact, and has the promised version.
+    """Raise DriverError unless the rollback data is intact and has the expected version.
 
-    Earlier releases saved the installed version instead of the running one. Return False if the host cannot tell.
+    Earlier releases saved the installed version instead of the running one. Returns False if the host cannot determine
+    the version.
     """
     saved = await keeper.verify_kept(node, key=key)
     if saved is not None and saved != promised:

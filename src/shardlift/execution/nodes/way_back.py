@@ -1,7 +1,8 @@
-"""Rolls a node back: if it fails after its engine was replaced, Shardlift starts it with its old version again.
+"""Automatic revert of a node to its old version, if it fails after its engine was replaced.
 
-An engine marks the data when it first opens them, and an older version then refuses them. Nobody sees this mark from
-outside, so Shardlift tries it. If the old version refuses, the node gets the new one again, and waits for a repair.
+An engine marks the data when it first opens it, and an older version then refuses to use it. The mark is not visible
+from outside, so Shardlift simply tries. If the old version refuses, the new one is reinstalled and the node needs
+manual repair.
 """
 
 from __future__ import annotations
@@ -16,15 +17,16 @@ from shardlift.execution.nodes.versions import start_planned_version
 from shardlift.hosts.protocol import CannotRevertError, HostUnreachableError, Revertible
 from shardlift.model import EngineKind, NewHost, SubStep, Version
 
-_FIRST_STRICT = 8  # since then, Elasticsearch refuses any older node in a cluster of newer ones
+_FIRST_STRICT = 8  # from this version, Elasticsearch refuses any older node in a cluster of newer ones
 _log = structlog.get_logger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
 class WayBack:
-    """The result of a rollback.
+    """The result of an attempt to revert a node.
 
-    `returned`: the node is in the cluster again, with its old version. `note` explains the decision.
+    `returned`: the node has rejoined the cluster with its old version.
+    `note`: an explanation for the operator.
     """
 
     returned: bool
@@ -32,9 +34,9 @@ class WayBack:
 
 
 async def go_back(ctx: StepContext, failed: SubStep) -> WayBack | None:
-    """Try to start the node with its old version. None if this is not necessary, or not possible on this kind of host.
+    """Try to restart a failed node with its old version. Returns None if that is unnecessary or unsupported.
 
-    May run twice: each part first checks whether its work is done. It never stops a node that is in the cluster.
+    May run twice: each part first checks whether its work is done. Never stops a node that is in the cluster.
     """
     if not SubStep.NODE_REPLACEMENT <= failed <= SubStep.CLUSTER_REJOIN or ctx.policy.operated:
         return None
@@ -46,7 +48,7 @@ async def go_back(ctx: StepContext, failed: SubStep) -> WayBack | None:
 
 
 async def _go_back(ctx: StepContext, driver: Revertible) -> WayBack | None:
-    """Give the node the release that it had before the upgrade."""
+    """Revert the node to the release that it ran before the upgrade, if that is still possible."""
     name, target = ctx.node.name, (ctx.image.engine, ctx.image.version)
     members = await _members(ctx)
     too_late = {version for other, version in members.items() if other != name} == {target} and _refuses_older(ctx)
@@ -55,7 +57,7 @@ async def _go_back(ctx: StepContext, driver: Revertible) -> WayBack | None:
         members = await _members(ctx)
     if name in members and members[name] != target:
         return WayBack(returned=True, note=f"{name} was reverted to its old version; a retry upgrades it again")
-    # A node that hangs may be missing from the list of nodes while its copies still count.
+    # A hung node may be missing from the node list while its copies still count.
     if name in members or any(copy.node == name for copy in await ctx.engine.shards()):
         return None
     if too_late:
@@ -68,7 +70,7 @@ async def _go_back(ctx: StepContext, driver: Revertible) -> WayBack | None:
 
 
 async def _start_again(ctx: StepContext) -> WayBack:
-    """Start a node with the release that it had."""
+    """Start a stopped node with its unchanged release, and wait for it to join."""
     name = ctx.node.name
     try:
         await start_planned_version(ctx, ctx.node)
@@ -82,8 +84,8 @@ async def _start_again(ctx: StepContext) -> WayBack:
 
 
 async def _return_to_old_host(ctx: StepContext, host: NewHost) -> WayBack | None:
-    """Start a node again where it was, if it is not in the cluster. Its old host still has all that it had."""
-    # Someone may have given it another name there, and so it may have taken copies.
+    """Restart a node on its old host, which is still intact, unless it is already in the cluster."""
+    # It may have joined from the new host under a different name, and received shard copies.
     address = f"[{host.address}]:" if ":" in host.address else f"{host.address}:"
     members = await ctx.engine.nodes()
     names = {ctx.node.name, *(one.name for one in members if one.address.startswith(address))}
@@ -106,7 +108,7 @@ async def _return_to_old_host(ctx: StepContext, host: NewHost) -> WayBack | None
 
 
 def _refuses_older(ctx: StepContext) -> bool:
-    """Whether nodes of the new version refuse the old one. Most engines refuse only an older major version."""
+    """Return whether nodes of the new version refuse the old one. Most engines refuse only an older major."""
     image = ctx.image
     strict = image.engine is EngineKind.ELASTICSEARCH and image.version.major >= _FIRST_STRICT
     return strict or image.engine is not ctx.cluster.engine or image.version.major > ctx.cluster.version.major
@@ -117,19 +119,19 @@ async def _members(ctx: StepContext) -> dict[str, tuple[EngineKind, Version]]:
 
 
 async def _start_old(ctx: StepContext) -> None:
-    """Start the old version, which is still installed: the task failed early, or the host has rebooted meanwhile."""
+    """Start the old version, which is still installed because the task failed early or the host rebooted."""
     ctx.check_lease()
     try:
         await ctx.driver.start(ctx.node)
         await _joined(ctx)
     except HostUnreachableError:
         raise
-    except DriverError as error:  # a new installation may help
+    except DriverError as error:  # reinstalling may still help
         _log.info("the old version failed to start", node=ctx.node.name, error=error.message)
 
 
 async def _revert(ctx: StepContext, driver: Revertible) -> WayBack:
-    """Give the node its old version. If that does not start either, start the new one again: it may only be slow."""
+    """Reinstall the old version. If it does not start either, go back to the new one, which may just be slow."""
     name, changed = ctx.node.name, True
     ctx.check_lease()
     try:
@@ -156,7 +158,7 @@ async def _revert(ctx: StepContext, driver: Revertible) -> WayBack:
 
 
 async def _joined(ctx: StepContext) -> bool:
-    """Wait until the node is in the cluster. False once its process has ended, or after the time limit of a start."""
+    """Wait for the node to join the cluster. Returns False if its process exits or the boot timeout expires."""
     async for _ in ctx.rounds(ctx.settings.boot_timeout_s):
         if any(member.name == ctx.node.name for member in await ctx.engine.nodes()):
             return True

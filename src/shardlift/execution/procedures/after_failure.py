@@ -20,7 +20,10 @@ _RESTARTED = "all nodes are running again unchanged; a retry starts over"
 
 
 async def recover_cluster(downtime: Downtime, ctx: StepContext, *, were_running: bool) -> Recovery:
-    """Bring the nodes back if that is safe. Safe to repeat. `were_running`: all nodes ran before the task."""
+    """Bring the nodes back up after a failed full-cluster restart, if no write can be lost. Safe to repeat.
+
+    `were_running`: all nodes were running before the task.
+    """
     task = downtime.task
     if task.policy.operated or task.plan.automatic or downtime.begun(SubStep.NODE_SHUTDOWN) is None:
         return Recovery()
@@ -35,7 +38,7 @@ async def recover_cluster(downtime: Downtime, ctx: StepContext, *, were_running:
 
 
 async def _is_unchanged(downtime: Downtime, ctx: StepContext) -> bool:
-    """Whether the installation has failed on every host before it changed anything."""
+    """Return whether the installation failed on every host before it changed anything."""
     if downtime.done(SubStep.NODE_REPLACEMENT):
         return False
     with suppress(DriverError):
@@ -63,9 +66,10 @@ async def _decide_rollback(downtime: Downtime, ctx: StepContext) -> Recovery:
 
 
 async def _why_not_back(downtime: Downtime, ctx: StepContext, kept: Kept) -> str | None:
-    """Return None after it has stopped all nodes, if no engine has opened a shard copy since they were kept.
+    """Stop all nodes for an automatic rollback and return None, or return why a rollback could lose writes.
 
-    Only the look after the stop is certain. The one before spares a cluster that serves its clients.
+    It is safe if no engine has opened a shard copy since the data was saved. Only the check after the stop is
+    conclusive. The earlier check avoids stopping a cluster that is serving clients.
     """
     keeper, key, nodes = ctx.keeper, ctx.task_id, downtime.nodes
     written = "the cluster may have accepted writes"
@@ -92,7 +96,7 @@ async def _has_master(ctx: StepContext) -> bool:
 
 
 async def _start_again(downtime: Downtime, ctx: StepContext) -> tuple[str, ...]:
-    """Start the nodes with the release that they have had all the time. Return the problems."""
+    """Restart all nodes with their unchanged release, and return any problems."""
     nodes = downtime.nodes
     versions = {plan.name: _list_earlier_versions(downtime, ctx, plan) for plan in downtime.task.plan.nodes}
     if problems := await _start(ctx, versions):
@@ -113,13 +117,13 @@ async def _start_again(downtime: Downtime, ctx: StepContext) -> tuple[str, ...]:
 
 
 def _list_earlier_versions(downtime: Downtime, ctx: StepContext, plan: NodePlan) -> set[Version]:
-    """Return what the node may have run before the task. An interrupted rollback can have left either version."""
+    """Return the versions that the node may have run before the task. An interrupted rollback can leave either."""
     before = parse_version(plan.from_version) or ctx.cluster.version
     return {before} if downtime.task.kind is TaskKind.UPGRADING else {before, ctx.image.version}
 
 
 async def _start(ctx: StepContext, versions: Mapping[str, Collection[Version]]) -> tuple[str, ...]:
-    """Start each of these nodes if its host has one of its versions, and return a line for each other one."""
+    """Start each node whose host has one of its allowed versions, and return a message for each failure."""
 
     async def start(name: str) -> str:
         try:

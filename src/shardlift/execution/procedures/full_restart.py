@@ -30,7 +30,7 @@ class FullRestart(Procedure):
         return DowntimeSteps(self._state).steps
 
     async def hold_cluster(self) -> None:
-        """No shard moves, so no setting is needed."""
+        """Do nothing: no shards are relocated, so no settings are needed."""
 
     async def resume(self, batch: Batch) -> tuple[Batch, ...]:
         state = self._state
@@ -52,7 +52,7 @@ class FullRestart(Procedure):
             await state.reopen(state.task.total, SubStep.NODE_SHUTDOWN)  # data from different stops is inconsistent
 
     def split_into_waves(self, step: SubStep, plans: Sequence[NodePlan]) -> list[list[NodePlan]]:
-        """Master-eligible nodes stop last."""
+        """Group the nodes that run a sub-step in parallel. Master-eligible nodes stop last."""
         if step not in _PARALLEL:
             return [[plan] for plan in plans]
         last = {node.name for node in self._state.nodes if step is SubStep.NODE_SHUTDOWN and eligible(node, None)}
@@ -101,7 +101,10 @@ class Rollback(FullRestart):
         return RollbackSteps(self._state).steps
 
     async def _reopen_stale_steps(self) -> None:
-        """Old and new nodes may have formed a cluster since. A node that was restored alone would lack their writes."""
+        """Stop and restore all nodes again if the rollback was interrupted before all were restored.
+
+        Old and new nodes may have formed a cluster since. A node that was restored alone would lack their writes.
+        """
         state, names = self._state, self.run.task.total
         if state.done(SubStep.NODE_SHUTDOWN) and len(state.done(SubStep.NODE_REPLACEMENT)) < len(names):
             await state.reopen(names, SubStep.NODE_REPLACEMENT)
@@ -111,7 +114,10 @@ class Rollback(FullRestart):
         return True
 
     def _were_running(self) -> bool:
-        """A rollback may find nodes that were stopped partway through an upgrade or an earlier rollback."""
+        """Return whether all nodes were running before the rollback.
+
+        Some may have been stopped partway through an upgrade or an earlier rollback.
+        """
         return all(self.run.rows[name, SubStep.SAFETY_CHECK].evidence.get(RAN) for name in self.run.task.total)
 
     async def finish(self) -> tuple[str, ...]:

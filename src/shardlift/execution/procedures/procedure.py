@@ -1,4 +1,4 @@
-"""The interface of a procedure, and the sub-steps that all procedures start from."""
+"""The base class for task procedures, and the default sub-step implementations."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ class Recovery:
 
 
 class Procedure(ABC):
-    """Everything that depends on the mode, for one run of a task.
+    """Base class for the mode-specific behavior of one task run.
 
     `installs_image`: the hosts need the task's image, unless it is a restart. Recoveries use the rollback data instead.
     """
@@ -72,7 +72,7 @@ class Procedure(ABC):
 
     @abstractmethod
     async def resume(self, batch: Batch) -> tuple[Batch, ...]:
-        """Account for earlier runs. Return the groups in which the batch goes through the sub-steps, in order."""
+        """Reconcile the batch with earlier runs, and return the groups of nodes to process, in order."""
 
     @abstractmethod
     def split_into_waves(self, step: SubStep, plans: Sequence[NodePlan]) -> list[list[NodePlan]]:
@@ -108,7 +108,7 @@ class Procedure(ABC):
         return ""
 
     async def describe_leftovers(self) -> tuple[str, ...]:
-        """Return what stays in effect after the task ends early. Call it after restoring the settings."""
+        """Describe the changes that remain after the task ends early. Call this after restoring the settings."""
         return ()
 
     async def finish(self) -> tuple[str, ...]:

@@ -37,7 +37,10 @@ class Rolling(Procedure):
         return [list(plans)] if step in AT_ONCE else [[plan] for plan in plans]
 
     async def may_abort_before(self, plans: Sequence[NodePlan], step: SubStep) -> bool:
-        """An earlier run may have stopped a node and crashed before recording it. Such a node must be finished."""
+        """Return whether the task can be aborted before this sub-step.
+
+        An earlier run may have stopped a node and crashed before recording it. Such a node must be finished.
+        """
         if step > SubStep.NODE_SHUTDOWN or any(self.must_finish(plan.name) for plan in plans):
             return False
         return step < SubStep.NODE_SHUTDOWN or all([await self.run.resume_state.runs(plan.name) for plan in plans])

@@ -1,1 +1,1 @@
-"""The rejection of a canary: it returns to its old version, and joins empty."""
+"""Canary rejection: the node is reverted to its old version and rejoins without data."""

@@ -16,9 +16,10 @@ from shardlift.text.printed import named
 
 
 async def restart_canary(ctx: StepContext, failed: SubStep) -> WayBack | None:
-    """Return the result, or None if there is nothing to restart. Safe to repeat: it never stops a cluster member.
+    """Restart the canary on the new version after a failed rejection. Returns None if there is nothing to do.
 
-    `returned` means that a retry must repeat the whole rejection.
+    Safe to repeat: it never stops a cluster member. In the result, `returned` means that a retry must repeat the whole
+    rejection.
     """
     if ctx.policy.by_hand or not SubStep.NODE_SHUTDOWN <= failed <= SubStep.NODE_START:
         return None
@@ -35,7 +36,10 @@ async def restart_canary(ctx: StepContext, failed: SubStep) -> WayBack | None:
 
 
 async def _restart_with_driver(ctx: StepContext) -> WayBack | None:
-    """The driver refuses to start a half-restored node. A retry finds the running process and stops it again."""
+    """Restart the canary through the driver, which refuses to start a half-restored node.
+
+    A retry finds the running process and stops it again.
+    """
     try:
         if await ctx.driver.current_image(ctx.node) != ctx.node.image_id:
             return None
@@ -52,7 +56,10 @@ async def _restart_with_driver(ctx: StepContext) -> WayBack | None:
 
 
 async def _restart_with_script(ctx: StepContext, failed: SubStep) -> WayBack:
-    """Run the three actions of an upgrade. Every script implements them, and any of them may select the version."""
+    """Restart the canary with the host command's stop, install and start actions.
+
+    Every script implements these three, and any of them may select the version.
+    """
     if failed is SubStep.NODE_REPLACEMENT and not ctx.evidence_of(SubStep.CONFIGURATION_BACKUP).get(CANNOT_BOOTSTRAP):
         cause = (
             f"your script may have emptied it, so it could bootstrap a new cluster; remove {BOOTSTRAP} before any start"

@@ -1,7 +1,7 @@
-"""The sub-steps in which a rejection differs from an upgrade. All others are the same.
+"""The sub-steps of a canary rejection that differ from those of an upgrade.
 
-The canary's exclusion holds until sub-step 11 has seen the old version. Up to the stop, the task waits instead of
-failing if the cluster cannot do without the canary: it harms nobody meanwhile, and an operator can abort the wait.
+The canary stays excluded from allocation until sub-step 11 has seen the old version. Before the stop, the task waits
+instead of failing if the cluster still needs the canary. Waiting does no harm, and an operator can abort it.
 """
 
 from __future__ import annotations
@@ -18,15 +18,16 @@ from shardlift.text.readable import counted
 
 
 async def keep_out(ctx: StepContext) -> Outcome:
-    """Sub-step 0: keep shards away from the canary. May run twice: the undo log knows the exclusion."""
+    """Exclude the canary from shard allocation (sub-step 0). May run twice: the undo log tracks the exclusion."""
     await ctx.undo_log.add_token(EXCLUDE_NAME, ctx.node.name)
     return Outcome("The canary remains excluded from shard allocation.")
 
 
 async def may_return(ctx: StepContext) -> Outcome:
-    """Sub-step 1: wait until the canary may return, and record its identity. May run twice: it only waits.
+    """Wait until the canary can be reverted, and record its identity (sub-step 1).
 
-    The usual rules would ask for replicas that only the canary can take, and that wait for this very task.
+    The usual rules are not used: they would require replicas that only the canary can hold, and that are waiting for
+    this very task. May run twice: it only waits.
     """
     notes = await ctx.undo_log.reassert()
     member = await _until_it_may_stop(ctx)
@@ -38,7 +39,7 @@ async def may_return(ctx: StepContext) -> Outcome:
 
 
 async def old_release(ctx: StepContext) -> Outcome:
-    """Sub-step 5: make sure that the host has all that the old version needs. May run twice: backups stay."""
+    """Ensure that the host has everything the old version needs (sub-step 5). May run twice: backups are kept."""
     if ctx.policy.operated:
         return await host_work(ctx.policy).backup(ctx)
     ctx.check_lease()
@@ -52,16 +53,19 @@ async def old_release(ctx: StepContext) -> Outcome:
 
 
 async def stop(ctx: StepContext) -> Outcome:
-    """Sub-step 6: stop the canary. Checks first what sub-step 1 has checked. May run twice, as each stop."""
-    if not ctx.policy.by_hand:  # that stop repeats the check for as long as the person takes
+    """Stop the canary (sub-step 6).
+
+    Checks first: the same conditions as sub-step 1. May run twice, like any stop.
+    """
+    if not ctx.policy.by_hand:  # a manual stop repeats the check itself until the operator acts
         await _until_it_may_stop(ctx)
     return await host_work(ctx.policy).stop(ctx)
 
 
 async def take_back(ctx: StepContext) -> Outcome:
-    """Sub-step 7: give the canary its old engine, plugins and files, and an empty data folder.
+    """Restore the canary's old engine, plugins and files, and empty its data directory (sub-step 7).
 
-    Checks first: whether the cluster misses data. May run twice: the host records what it has done.
+    Checks first: whether the cluster is missing data. May run twice: the host records what it has done.
     """
     if (await ctx.engine.health()).status is Health.RED:
         raise StepFailedError(
@@ -80,7 +84,10 @@ async def take_back(ctx: StepContext) -> Outcome:
 
 
 async def old_configuration(ctx: StepContext) -> Outcome:
-    """Sub-step 8: only reports. The files have returned with the engine, because its package reads them."""
+    """Report the restored configuration (sub-step 8).
+
+    The files were already restored with the engine, because its package reads them.
+    """
     if ctx.policy.operated:
         return await host_work(ctx.policy).restore(ctx)
     done = ctx.evidence_of(SubStep.NODE_REPLACEMENT)
@@ -91,7 +98,7 @@ async def old_configuration(ctx: StepContext) -> Outcome:
 
 
 async def finish(ctx: StepContext) -> Outcome:
-    """Sub-step 12: also delete the data that the upgrade has put aside. May run twice: what is gone stays gone."""
+    """Finish the node and delete the data that the upgrade set aside (sub-step 12). May run twice."""
     outcome = await task_status_update(ctx)
     if not ctx.policy.operated:
         ctx.check_lease()
@@ -111,7 +118,7 @@ REJECTION_STEPS: dict[SubStep, Step] = {
 
 
 async def _until_it_may_stop(ctx: StepContext) -> NodeSeen | None:
-    """Wait without a limit, and return the canary if it is in the cluster. Raises AbortedError."""
+    """Wait indefinitely until the canary can stop, and return it if it is in the cluster. Raises AbortedError."""
     look_at_s, said = -math.inf, ""
     async for _ in ctx.rounds(math.inf):
         if (begun_s := ctx.clock.elapsed_s()) >= look_at_s:

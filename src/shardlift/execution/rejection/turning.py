@@ -1,4 +1,4 @@
-"""The moment in which an upgrade hands its canary to the rejection, and what a rejection says if it ends early."""
+"""The transition from an upgrade to the rejection of its canary, and notes for a rejection that ends early."""
 
 from __future__ import annotations
 
@@ -11,7 +11,10 @@ from shardlift.text.printed import named
 
 
 async def turn_round(context: ClusterContext, upgrade: Task) -> bool:
-    """End the upgrade, and store its rejection. Returns False if an abort has come first. No setting changes."""
+    """End the upgrade and store its rejection task, without changing any settings.
+
+    Returns False if the upgrade was aborted first.
+    """
     canary = upgrade.plan.canary
     assert canary is not None, "only a canary is rejected"
     back = rejection_of(upgrade, context.cluster.node(canary.name).image_id, context.image, context.clock.now())
@@ -20,7 +23,10 @@ async def turn_round(context: ClusterContext, upgrade: Task) -> bool:
 
 
 async def canary_note(undo_log: UndoLog, rejection: Task) -> tuple[str, ...]:
-    """Say what becomes of the canary of a rejection that has failed or was aborted. Call it after the settings."""
+    """Describe whether the canary can receive shards after a failed or aborted rejection.
+
+    Call this after restoring the settings.
+    """
     (canary,) = rejection.total
     if canary in await undo_log.own_tokens():
         return (f"{named(canary)} is excluded from shard allocation until a retry succeeds or you abort the rejection",)

@@ -1,1 +1,1 @@
-"""What sub-steps do with shard copies: move them, and wait for them."""
+"""Shard operations for sub-steps: relocating copies and waiting for them to recover."""

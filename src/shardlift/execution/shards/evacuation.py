@@ -1,14 +1,14 @@
-"""Evacuation: shard copies leave a node before it stops.
+"""Evacuation of shard copies from a node before it stops.
 
-First Shardlift moves copies one by one (`explicit_moves`). Then an allocation filter excludes the node, and the engine
-moves the rest. An evacuation that cannot end fails at once. The engine's own shutdown status uses the same criteria
-(TransportGetShutdownStatusAction):
+Shardlift first moves copies individually (`explicit_moves`). An allocation filter then excludes the node, and the
+engine moves the rest. An evacuation that cannot finish fails early, by the same criteria as the engine's own shutdown
+status (TransportGetShutdownStatusAction):
 
-- Copies that move are progress.
-- A copy that no node can take may stay if another started copy exists on a node that stays.
-- Without such a copy, and for a lasting reason, the evacuation has stalled.
+- Relocating copies count as progress.
+- A copy that no node accepts may stay if there is another started copy on a node that stays up.
+- If there is no such copy and the cause is permanent, the evacuation has stalled.
 
-It has also stalled if the engine allows a move and does not make it: the other node has refused the copy.
+It has also stalled if the engine allows a move but never makes it, because the target node has refused the copy.
 """
 
 from __future__ import annotations
@@ -34,32 +34,32 @@ from shardlift.system.deadlines import Deadline
 _LONG_POLL_S = 5.0
 _EXPLAINED_MAX = 200
 _NAMED_MAX = 20
-# Allocation deciders with a lasting "no". That of others, such as disk, throttling or snapshots, can pass.
+# Allocation deciders whose "no" is permanent. Others, such as disk, throttling or snapshots, can clear by themselves.
 _PERMANENT = frozenset(
     {"filter", "same_shard", "node_version", "awareness", "shards_limit", "enable", "tier", "data_tier"}
 )
 # If someone removes our exclusion more often than this, the sub-step fails.
 _REASSERTED_MAX = 5
-# Times `drain_stalled_s`: the balancer of a large cluster may think for minutes before it begins a move.
+# A multiple of `drain_stalled_s`. The balancer of a large cluster can take minutes to start a move.
 _ALLOWED_STALL = 20
 
 
 @dataclass(slots=True)
 class _Progress:
-    """What one round passes to the next. If a crash loses it, Shardlift only detects a stall later."""
+    """Evacuation state carried between polls. Losing it in a crash only delays stall detection."""
 
     groups: set[tuple[str, int]] = field(default_factory=set)
     stuck: frozenset[tuple[str, int]] = frozenset()
     stuck_since_s: float = 0.0
     allowed_since_s: float | None = None
-    observed_s: float = 0.0  # when this round began to read the shards
+    observed_s: float = 0.0  # when the current poll started reading the shards
     left: int = 0
     reasserted: int = 0
     why: str = ""
 
 
 async def evacuate(ctx: StepContext) -> Outcome:
-    """Move away the copies that the cluster would lose or miss. The plan says which: none, the last ones, or all."""
+    """Relocate shard copies off the node as planned: none, only the unreplicated ones, or all."""
     await ctx.undo_log.reassert()
     if ctx.plan.repair:
         return Outcome("Not needed: the node is not in the cluster, and other nodes hold its shards.")
@@ -83,7 +83,7 @@ async def _move_all(ctx: StepContext) -> Outcome:
         shards = await ctx.engine.shards()
         left = [copy for copy in shards if copy.node == ctx.node.name]
         progress.groups |= {copy.group for copy in left}
-        if len(left) != progress.left:  # a small copy can leave between two rounds
+        if len(left) != progress.left:  # a small copy can relocate between two polls
             progress.left, progress.allowed_since_s = len(left), None
         if not left:
             await ctx.count_recoveries()
@@ -112,10 +112,10 @@ async def _move_all(ctx: StepContext) -> Outcome:
 
 
 async def _assert_exclusion(ctx: StepContext, member: NodeSeen, progress: _Progress) -> None:
-    """Keep our exclusion in force. Someone else may have removed it.
+    """Set the node's allocation exclusion, or set it again if another client has removed it.
 
-    A canary may come back with another id, so it is excluded by name, and only so: Elasticsearch applies just the
-    exclusion that was changed last (its issue 55815).
+    A canary may rejoin with a different ID, so it is excluded by name, and by name only: Elasticsearch applies just the
+    most recently changed exclusion (Elasticsearch issue 55815).
     """
     key, token = (EXCLUDE_NAME, member.name) if ctx.plan.canary else (EXCLUDE_ID, member.id)
     excluded = (await ctx.engine.settings()).effective(key) or ""
@@ -134,7 +134,10 @@ async def _assert_exclusion(ctx: StepContext, member: NodeSeen, progress: _Progr
 async def _judge(
     ctx: StepContext, left: list[ShardCopy], shards: tuple[ShardCopy, ...], progress: _Progress
 ) -> Outcome | None:
-    """Decide about copies that do not move: return the outcome, or None to wait. Raises StepFailedError for a stall."""
+    """Decide what to do about shard copies that are not relocating.
+
+    Returns the result if they can stay, or None to keep waiting. Raises StepFailedError if the evacuation has stalled.
+    """
     alone = last_copies(shards, {ctx.node.name})
     held = [copy for copy in left if copy.group in alone]
     explained = [await ctx.engine.explain(copy) for copy in (held or left)[:_EXPLAINED_MAX]]
@@ -176,7 +179,7 @@ def _require_that_allowed_moves_begin(ctx: StepContext, movable: list[Explanatio
 
 
 def _permanent(reason: Explanation) -> bool:
-    """Whether waiting does not help: every node has a lasting reason against the copy."""
+    """Return whether every node refuses the shard copy for a permanent reason, so that waiting cannot help."""
     by_node: dict[str | None, set[str]] = defaultdict(set)
     for decision in reason.decisions:
         if decision.verdict == "NO":

@@ -1,8 +1,8 @@
-"""Explicit moves: Shardlift asks the engine to move single shard copies off a node.
+"""Explicit relocation of individual shard copies off a node.
 
-Left alone, the engine sends copies to any node with a free slot, and most copies move again when that node has its
-turn. With explicit moves they go to the node that was upgraded last, which is empty. So each copy moves once, and those
-of the first node move twice: D(1 + 1/N) bytes in all.
+By default, the engine sends copies to any node with a free slot, and most of them move again when that node is
+evacuated. Explicit moves send them to the most recently upgraded node, which is empty. Each copy then moves once,
+except that those of the first node move twice: D(1 + 1/N) bytes in total.
 """
 
 from __future__ import annotations
@@ -25,17 +25,20 @@ _POLL_MAX_S = 30.0
 _PAUSE_S = 0.1
 _LONG_POLL_S = 5.0
 _NAMED_MAX = 20
-# A copy that has come back this often, or that the engine refused to move, is left to the allocation filter.
+# A copy that has come back this many times, or that the engine refused to move, is left to the allocation filter.
 _TRIES_MAX = 3
 
 
 @dataclass(slots=True)
 class _Moves:
-    """The state of an evacuation between two rounds. If a crash loses it, Shardlift plans the moves again.
+    """Evacuation state carried between polls. If it is lost in a crash, the moves are planned again.
 
-    `everything`: all copies leave, and not only the last ones. `planned`: moves that have not begun, with their bytes.
-    `begun`: bytes of the copies that the engine has begun to move. `plan_at_s`: the earliest time of the next plan. By
-    the last plan, `stuck` says why copies cannot move, and `snapshot` whether primaries wait for a running snapshot.
+    `everything`: move all copies, not only the unreplicated ones.
+    `planned`: moves that have not started, with their sizes in bytes.
+    `begun`: the sizes in bytes of the copies that the engine has started to move.
+    `plan_at_s`: the earliest time to plan again.
+    `stuck`: why copies cannot move, according to the latest plan.
+    `snapshot`: whether primaries are waiting for a running snapshot, according to the latest plan.
     """
 
     everything: bool
@@ -49,10 +52,10 @@ class _Moves:
 
 
 async def move_all_copies(ctx: StepContext, deadline: Deadline) -> Mapping[Group, int]:
-    """Move all started copies that another node can take. Return the bytes of each when no such copy is left.
+    """Relocate all started shard copies that another node can accept, and return the size of each in bytes.
 
-    Some copies remain for the allocation filter: closed indices on old engines, copies that an allocation decider
-    holds, and indices created in the meantime.
+    Some copies are left to the allocation filter: closed indices on old engines, copies that an allocation decider
+    blocks, and indices created in the meantime.
     """
     work, poll_s, before = _Moves(everything=True), _SLOT_POLL_S, frozenset[Group]()
     async for _ in ctx.rounds(deadline, pause_last_s=_PAUSE_S):
@@ -108,7 +111,7 @@ async def move_last_copies(ctx: StepContext) -> Outcome:
 
 
 async def _begin(ctx: StepContext, work: _Moves, waiting: frozenset[Group], moving: frozenset[Group]) -> int:
-    """Begin as many moves as the in-flight limit allows, and return how many. If none is planned, plan first."""
+    """Start as many relocations as the in-flight limit allows, planning more if needed. Returns the count."""
     work.planned = [(move, size) for move, size in work.planned if move.group in waiting]
     if waiting and not work.planned and not moving and ctx.clock.elapsed_s() >= work.plan_at_s:
         await _plan(ctx, work, waiting)
@@ -126,8 +129,8 @@ async def _plan(ctx: StepContext, work: _Moves, groups: frozenset[Group]) -> Non
     if work.everything:
         groups = frozenset(group for group in groups if work.tries[group] < _TRIES_MAX)
         first = ctx.upgraded_batches[-1] - ctx.away if ctx.upgraded_batches else first
-    # An explicit move does not wait for a snapshot of the primary, but makes it fail. So primaries stay while one runs.
-    # If nobody knows, they stay only where the allocation filter follows, which does wait.
+    # An explicit move makes a running snapshot of the primary fail, so primaries stay while one runs. If the snapshot
+    # state is unknown, they stay only if the allocation filter is applied afterwards, because that does wait.
     stay = work.everything if seen.running_snapshots is None else seen.running_snapshots > 0
     primaries = {copy.group for copy in seen.shards if copy.primary and copy.node == ctx.node.name} if stay else set()
     work.snapshot = seen.running_snapshots is not None and bool(groups & primaries)
@@ -159,18 +162,18 @@ def stalled(alone: frozenset[Group], stuck: tuple[Finding, ...]) -> StepFailedEr
 
 
 def _waiting(shards: tuple[ShardCopy, ...], node: str) -> frozenset[Group]:
-    """Return the shards that may move now: no copy of them is moving or recovering.
+    """Return the node's shards that can move now, because none of their copies is relocating or recovering.
 
-    If a primary moves while its replicas recover, their recoveries begin again.
+    Moving a primary restarts any recoveries of its replicas.
     """
     busy = {copy.group for copy in shards if copy.state in (CopyState.RELOCATING, CopyState.INITIALIZING)}
     return frozenset(copy.group for copy in shards if copy.node == node and copy.state is CopyState.STARTED) - busy
 
 
 def _alone(shards: tuple[ShardCopy, ...], node: str, away: frozenset[str]) -> frozenset[Group]:
-    """Return the shards with a started copy on the node that lose the last one if all nodes in `away` stop.
+    """Return the shards started on the node that would have no started copy if all nodes in `away` stopped.
 
-    A copy that still recovers cannot move. If another node of the batch has the started copy, that node moves it.
+    A recovering copy cannot move. If another node of the batch has the started copy, that node moves it.
     """
     return last_copies(shards, away) & {copy.group for copy in shards if copy.node == node and copy.serving}
 
@@ -182,7 +185,7 @@ def _moving(shards: tuple[ShardCopy, ...], node: str) -> frozenset[Group]:
 async def report_relocation(
     ctx: StepContext, left: int, moving: int, why: str, *, what: str = "shard copies", **more: int
 ) -> None:
-    """Report how many copies must still leave the node. `why`: text to append. `more`: further progress fields."""
+    """Report how many shard copies still have to leave the node. `more` holds additional progress fields."""
     waiting_for = f"{left} {what} to relocate off the node ({moving} in progress){why}"
     await ctx.report({"shards_left": left, **more, "waiting_for": waiting_for})
 

@@ -1,4 +1,4 @@
-"""The in-flight limit: how many explicit moves may run at once, and how many bytes."""
+"""Limits on the number and total size of concurrent explicit relocations."""
 
 from __future__ import annotations
 
@@ -13,10 +13,11 @@ Group = tuple[str, int]
 async def begin_moves(
     ctx: StepContext, planned: list[tuple[Move, int]], sizes_bytes: Mapping[Group, int], moving: Collection[Group]
 ) -> tuple[MoveVerdict, ...]:
-    """Begin the first moves of `planned`, as many as may run beside those of `moving`. Return the engine's answers.
+    """Start as many planned relocations as the limits allow, and return the engine's verdicts.
 
-    The limits are the settings `moves_max` and `moves_max_bytes`, because the engine's own limits do not apply to
-    explicit moves. A copy larger than the limit moves alone. The moves leave `planned`, refused ones too.
+    The limits are the `moves_max` and `moves_max_bytes` settings, because the engine's own do not apply to explicit
+    moves. Shards in `moving` count against them. A copy larger than the limit moves alone. Submitted moves are removed
+    from `planned`, even if they are refused.
     """
     room = ctx.settings.moves_max - len(moving)
     left_bytes = ctx.settings.moves_max_bytes - sum(sizes_bytes.get(group, 0) for group in moving)

@@ -1,4 +1,4 @@
-"""Evacuates the only shard copies of indices that clients have created since sub-step 0."""
+"""Evacuation of unreplicated shards of indices that clients created after sub-step 0."""
 
 from __future__ import annotations
 
@@ -16,9 +16,10 @@ _NEW = "INDEX_CREATED"
 
 @dataclass(frozen=True, slots=True)
 class LateCopies:
-    """The state of these copies.
+    """The relocation status of newly created, unreplicated shards.
 
-    `leaving`: the shards that are on their way. `stuck`: why others cannot move.
+    `leaving`: the shards that are relocating.
+    `stuck`: why others cannot move.
     """
 
     leaving: frozenset[Group] = frozenset()
@@ -30,10 +31,10 @@ class LateCopies:
 
 
 async def move_late_copies(ctx: StepContext) -> LateCopies:
-    """Begin to move them, if the plan moves last copies. It does not wait, so call it again until none is left.
+    """Start relocating newly created, unreplicated shards off the node, if the plan moves last copies.
 
-    A copy whose replica only recovers stays: to wait for that is cheaper. The caller makes sure that no snapshot runs,
-    which an explicit move would break.
+    Does not wait, so call it again until none remain. A copy whose replica is recovering stays, because waiting is
+    cheaper. The caller must ensure that no snapshot is running, because an explicit move would break it.
     """
     if not ctx.plan.moves_last_copies:
         return LateCopies()
@@ -52,5 +53,5 @@ async def move_late_copies(ctx: StepContext) -> LateCopies:
 
 
 def _comes(copy: ShardCopy, away: frozenset[str]) -> bool:
-    """Whether it is a copy that recovers on a node that stays, or that waits for its own node."""
+    """Return whether the shard copy is recovering on a node that stays up, or is waiting for its own node."""
     return copy.unassigned_reason != _NEW if copy.node is None else copy.node not in away

@@ -17,14 +17,15 @@ from shardlift.text.printed import request
 from shardlift.text.readable import some
 
 _RETRY_S = 60.0
-# The engine has a place for the copy, or still looks for one. Nobody has to do anything.
+# The engine has found a node for the copy, or is still searching. No action is needed.
 _PASSING = frozenset({"yes", "throttled", "awaiting_info"})
 
 
 class Unassigned:
-    """Copies that the engine places nowhere. `remedy`: for the last reason.
+    """Retries the allocation of unassigned shard copies and explains why it fails.
 
-    After five failed tries the engine gives up on a copy, until someone asks.
+    The engine gives up on a copy after five failed attempts, until a retry is requested. `remedy` belongs to the latest
+    explanation.
     """
 
     def __init__(self, ctx: StepContext) -> None:
@@ -33,7 +34,7 @@ class Unassigned:
         self.remedy: str | None = None
 
     async def explained(self, seen: Observation, copies: tuple[ShardCopy, ...]) -> str:
-        """Let the engine try again, and return its reason for one of the copies."""
+        """Retry failed allocations, and return the engine's explanation for one of the unassigned copies."""
         ctx, self.remedy = self._ctx, None
         if not copies:
             return "the state of its copies has just changed"
@@ -45,7 +46,7 @@ class Unassigned:
         asked = {"index": copy.index, "shard": copy.shard, "primary": copy.primary}
         self.remedy = f"find the cause with {request('GET _cluster/allocation/explain', body=asked)} and fix it"
         said = f"{len(copies)} shard copies remain unassigned: {some(shard_names(one.group for one in copies))}"
-        with suppress(EngineError):  # it may have a place by now
+        with suppress(EngineError):  # it may have been assigned by now
             said += await self._reason(seen, await ctx.engine.explain(copy))
         return said
 
@@ -68,16 +69,19 @@ class Unassigned:
 
 
 def _objection(told: Explanation, node: str) -> Decision | None:
-    """Return why the node does not take the copy; if it has another copy of that shard, why another node does not."""
+    """Return the allocation decision that keeps the copy off the node.
+
+    If the node already holds another copy of that shard, return the decision for a different node.
+    """
     against = [one for one in told.decisions if one.verdict == "NO"]
     taken = {one.node for one in against if one.decider == "same_shard"}
     return min(against, key=lambda one: (one.node in taken, one.node != node), default=None)
 
 
 async def canary_copies(ctx: StepContext) -> tuple[int, str]:
-    """Return how many copies the canary has, and say which replicas the cluster misses, if any. Raises EngineError.
+    """Return the canary's shard copy count and a description of any missing replicas. Raises EngineError.
 
-    If someone started the canary while its task had failed, it may have taken shards.
+    A canary that was started manually after its task had failed may have received shards.
     """
     shards = await ctx.engine.shards()
     held = sum(copy.node == ctx.node.name for copy in shards)

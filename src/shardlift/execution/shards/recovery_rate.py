@@ -1,8 +1,8 @@
-"""The recovery rate: while copies leave a node, Shardlift raises the engine's limit as far as the nodes allow.
+"""Adaptive recovery rate: during an evacuation, the engine's limit is raised as far as node load allows.
 
-By default the engines send 40 MB/s per node, even on idle machines. Shardlift writes the raised limit to the undo log
-first, and restores the old one at the end of the sub-step. After a failure, an abort or a crash, it restores the limit
-with all other settings. If the cluster does not let us read or set the limit, copies move at the engine's own rate.
+By default, the engines send 40 MB/s per node, even on idle machines. The raised limit is first written to the undo log,
+and the old one is restored at the end of the sub-step. After a failure, an abort or a crash, it is restored with all
+other settings. If the limit cannot be read or set, copies move at the engine's own rate.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from shardlift.planning.estimates.recovery_rate import (
 )
 
 _log = structlog.get_logger(__name__)
-# The load average covers a minute and follows slowly. More frequent changes would overshoot.
+# The load average covers a minute and reacts slowly. More frequent changes would overshoot.
 _LOOK_S = 10.0
 _REFUSALS = frozenset({400, 401, 403})
 _IDLE = LoadSeen(Load.ALARM, "no shards are moving")
@@ -34,12 +34,12 @@ _THEIRS = "another client has changed it"
 
 
 async def with_raised_rate(ctx: StepContext, work: Callable[[StepContext], Awaitable[Outcome]]) -> Outcome:
-    """Do the work with a raised recovery limit, and restore the old limit afterwards.
+    """Run `work` with a raised shard recovery limit, and restore the old limit afterwards.
 
-    After an error the limit stays: the executor either restores all settings, or begins the work again.
+    After an error, the raised limit remains: the executor either restores all settings or restarts the work.
     """
     if ctx.settings.recovery_raise_max == 1:
-        # An earlier process may have raised the limit, with another setting.
+        # An earlier process with a different configuration may have raised the limit.
         await ctx.undo_log.set_limit(RECOVERY_LIMIT, None, known=None)
         return await work(ctx)
     rate = _Rate(ctx)
@@ -50,10 +50,13 @@ async def with_raised_rate(ctx: StepContext, work: Callable[[StepContext], Await
 
 @dataclass(slots=True)
 class _Rate:
-    """The recovery limit between two looks, in bytes per second. After a crash it begins again with the old limit.
+    """Adjusts the shard recovery limit, in bytes per second, to the load on the nodes.
 
-    `known`: the value that the cluster has if nobody else changed it; None means that the undo log says it. `why`: why
-    Shardlift leaves the limit alone. `held_back`: why the limit is not higher.
+    After a crash, it starts again from the original limit.
+
+    `known`: the expected value if no other client changed it; None means the value in the undo log.
+    `why`: why Shardlift leaves the limit unchanged.
+    `held_back`: why the limit is not higher.
     """
 
     ctx: StepContext
@@ -69,7 +72,7 @@ class _Rate:
     look_at_s: float = 0.0
 
     async def adjust(self, moving: bool) -> None:
-        """Read the load and set the limit accordingly, unless the last look was a moment ago."""
+        """Measure the node load and adjust the limit, at most once per poll interval."""
         begun_s = self.ctx.clock.elapsed_s()
         if self.why or begun_s < self.look_at_s:
             return
@@ -77,7 +80,7 @@ class _Rate:
             if self.begun or await self._begin():
                 await self._set(moving=moving)
         except EngineError as error:
-            # Nobody knows whether the cluster has made the change. So begin again with the old limit.
+            # It is unknown whether the change was applied, so start again from the original limit.
             self.begun, self.known = False, None
             if error.status in _REFUSALS:
                 self.why = f"the cluster rejected the change: {error.message}"
@@ -86,11 +89,11 @@ class _Rate:
         self.look_at_s = now_s + max(_LOOK_S, READING_REST * (now_s - begun_s))
 
     async def report(self, progress: Mapping[str, object]) -> None:
-        """Report the progress of the work, and the limit in force."""
+        """Report progress together with the current recovery limit."""
         await self.ctx.report({**progress, **self._in_force()})
 
     def evidence(self) -> dict[str, object]:
-        """Return what the journal keeps: the change, or why there was none."""
+        """Return journal evidence of how the limit was raised, or why it was not."""
         evidence: dict[str, object] = {"recovery_limit_left": self.why} if self.why else {}
         if self.highest_bytes > self.base_bytes:
             evidence["recovery_limit_before_bytes_per_s"] = self.base_bytes
@@ -106,7 +109,7 @@ class _Rate:
         return evidence | ({"recovery_limit_held_back": self.held_back} if self.held_back else {})
 
     async def _begin(self) -> bool:
-        """Read the present limit. Return False if Shardlift must leave it alone."""
+        """Read the cluster's current recovery limit. Returns False if Shardlift must not change it."""
         undo_log, engine = self.ctx.undo_log, self.ctx.engine
         ours = await undo_log.set_limit(RECOVERY_LIMIT, None, known=None)
         if not ours or await undo_log.limit_disputed(RECOVERY_LIMIT):
@@ -140,7 +143,7 @@ class _Rate:
         self.highest_bytes = max(self.highest_bytes, wanted_bytes)
 
     async def _load(self) -> LoadSeen:
-        """Return the load of the nodes since the last look. It is unknown if the cluster does not answer."""
+        """Return the node load since the previous poll. It is unknown if the cluster does not respond."""
         try:
             seen = await self.ctx.engine.nodes_with_load()
         except EngineError:

@@ -1,4 +1,4 @@
-"""Waits for retention leases before a node stops in place, so that its copies can later recover by operations."""
+"""Waiting for retention leases before an in-place stop, so that copies can use operation-based recovery."""
 
 from __future__ import annotations
 
@@ -8,15 +8,16 @@ from shardlift.model import RetainedCopy
 from shardlift.planning.estimates.lease_wait import behind_again, best_wait_s, copy_rate, copying_s, size_bytes
 from shardlift.text.readable import size
 
-_LOOK_S, _SOON_S = 2.0, 0.4  # between two looks, and the same when the renewal is near
+_LOOK_S, _SOON_S = 2.0, 0.4  # poll intervals: normal, and shortly before a renewal
 
 
 async def wait_for_leases(ctx: StepContext) -> tuple[tuple[RetainedCopy, ...], dict[str, object]]:
-    """Wait until the node's copies could later catch up by operations. Return those that could not, and evidence.
+    """Wait until the node's shard copies qualify for operation-based recovery.
 
-    The engines renew retention leases every 30 s. If clients write much and the node stops before a renewal, its copies
-    lose their leases. Then the engine sends all their files again, and for small copies that is faster than the wait.
-    The ETA uses the evidence.
+    The engines renew retention leases every 30 s. If the node stops before a renewal under heavy writes, its copies
+    lose their leases and the engine resends all their files. For small copies, that is faster than waiting.
+
+    Returns the copies that still do not qualify, and evidence for the ETA.
     """
     begun_s, rate, limit_s = ctx.clock.elapsed_s(), 0.0, ctx.settings.retention_lease_timeout_s
     wait_s: float | None = None
@@ -38,7 +39,8 @@ async def wait_for_leases(ctx: StepContext) -> tuple[tuple[RetainedCopy, ...], d
             continue
         if (wait_s := best_wait_s(rebuilt, rate)) is None:
             break
-        # While one index gets new leases, others can fall behind again. Many short waits must pay as a whole.
+        # While one index renews its leases, others can fall behind again. The total wait must not exceed the copying
+        # time that it saves.
         worth_s = max(worth_s, copying_s(rebuilt, rate))
         if ctx.clock.elapsed_s() - begun_s > worth_s:
             break

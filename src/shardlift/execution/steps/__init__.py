@@ -1,5 +1,5 @@
-"""The 13 sub-steps of a node, one file each, in the order of `SubStep`.
+"""The 13 sub-steps of a node, one per module. `SubStep` defines their order.
 
-Every sub-step first checks whether its work is already done, since a crash or a retry runs it again. Each wait has a
-limit, and each effect on the cluster or a host comes after a check of the cluster lease.
+Every sub-step first checks whether its work is already done, because a crash or a retry runs it again. Each wait has a
+timeout, and the cluster lease is checked before each change to the cluster or a host.
 """

@@ -1,4 +1,4 @@
-"""Sub-step 4: replicas wait for the node instead of being rebuilt elsewhere."""
+"""Sub-step 4: disable replica allocation, so that the node's replicas are not rebuilt elsewhere."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ _NAMED = 10
 
 
 async def allocation_hold(ctx: StepContext) -> Outcome:
-    """Pause machine learning and transforms, and make the node's replicas wait for it.
+    """Pause machine learning jobs and transforms, and disable replica allocation while the node is down.
 
-    Without the pause, the jobs of each node that stops would begin anew on another one. It lasts until the task ends,
-    or waits for an approval, a maintenance window or `resume`. May run twice: jobs that pause are not listed.
+    Without the pause, the jobs of each stopped node would restart on another one. It lasts until the task ends, or
+    waits for an approval, a maintenance window or `shardlift task resume`. May run twice: paused jobs are not listed.
     """
     said = ""
     for feature in sorted(await ctx.engine.jobs()):
@@ -29,14 +29,14 @@ async def allocation_hold(ctx: StepContext) -> Outcome:
 async def _hold_replicas(ctx: StepContext) -> Outcome:
     """Keep the engine from rebuilding the node's replicas elsewhere, and flush all indices.
 
-    With `drain` nothing is held: no copy is left on the node, and the setting would also stop relocations to others.
+    Skipped for the `drain` strategy: no copy is left on the node, and the setting would also block other relocations.
 
-    Checks first: whether the engine could update the node's copies later without copying their files again; it waits
-    for that. May run twice: the undo log knows the setting, and a second flush costs little.
+    Checks first: whether the node's copies can later recover without a full file copy, and waits until they can. May
+    run twice: the undo log tracks the setting, and a second flush is cheap.
     """
     if not (ctx.strategy.keeps_data or ctx.plan.takes_over):
         return Outcome("Not needed: no shard copy is missing while the node is down.")
-    # In a downtime, no copy misses a write.
+    # No copy misses any writes during a full-cluster restart.
     rebuilt, evidence = ((), {}) if ctx.policy.downtime else await wait_for_leases(ctx)
     if rebuilt:
         evidence |= {

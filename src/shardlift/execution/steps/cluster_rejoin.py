@@ -1,4 +1,4 @@
-"""Sub-step 11: the node is back in the cluster, with its shards and its clients."""
+"""Sub-step 11: wait for the node to rejoin and recover its shards, then restore client traffic."""
 
 from __future__ import annotations
 
@@ -45,12 +45,12 @@ _CANARY_LOOK_S = 15.0
 
 
 async def cluster_rejoin(ctx: StepContext) -> Outcome:
-    """Wait for the node, remove our settings for it, and wait until its shards have recovered. Then clients may use it.
+    """Wait for the node to rejoin, revert its temporary settings, let its shards recover, and restore its traffic.
 
-    A canary waits for approval before it takes shards.
+    A canary waits for approval before it receives shards.
 
-    Checks first: whether the node runs as a new process, with the right engine, image and zone. A stale entry of the
-    old process has the old ephemeral id. May run twice: it only waits, and reverts what the undo log still has.
+    Checks first: whether the node is a new process with the planned engine, image and zone. A stale entry for the old
+    process has the old ephemeral ID. May run twice: it only waits, and reverts the changes that remain in the undo log.
     """
     waiting_canary = await _find_waiting_canary(ctx)
     member = waiting_canary or await _joined(ctx)
@@ -61,13 +61,13 @@ async def cluster_rejoin(ctx: StepContext) -> Outcome:
     await ctx.undo_log.restore(kind=VOTING)
     if ctx.plan.canary:
         await _approved(ctx, member, waited)
-        waited[APPROVED_AT] = ctx.clock.now().isoformat()  # the time before it says nothing about later nodes
+        waited[APPROVED_AT] = ctx.clock.now().isoformat()  # keeps the approval wait out of later nodes' estimates
         await ctx.report(waited)
-    # Shards can only recover on the node without its exclusion: by id, or for a canary by name.
+    # Shards can recover on the node only once its exclusion is removed: by ID, or by name for a canary.
     notes += [*await ctx.undo_log.restore(key=EXCLUDE_ID), *await ctx.undo_log.restore(key=EXCLUDE_NAME)]
     status = await _stable(ctx, waited)
     await ctx.count_recoveries()
-    # Clients come last. Before that, the node would answer from copies that are still recovering.
+    # Restore traffic last, so that the node does not serve requests while its copies are still recovering.
     hook_answer = await return_clients(ctx)
     clients = f" It is receiving client traffic again: {hook_answer}." if hook_answer else ""
     zone = f" in zone {ctx.zone}" if ctx.zone else ""
@@ -102,10 +102,10 @@ async def _find_waiting_canary(ctx: StepContext) -> NodeSeen | None:
 
 
 async def _approved(ctx: StepContext, member: NodeSeen, progress: Mapping[str, object]) -> None:
-    """Wait until someone approves the canary, or aborts the task. Raises RejectedError.
+    """Wait until an operator approves the canary or aborts the task. Raises RejectedError if it is rejected.
 
-    This wait has no limit. The cluster misses only replicas that no other node takes, and the wait names them. If
-    someone removes the exclusion of the node in the meantime, Shardlift restores it.
+    There is no timeout. The cluster only lacks replicas that no other node accepts, and the wait status lists them. If
+    the node's exclusion is removed in the meantime, Shardlift restores it.
     """
     wait, reported, read_at_s = describe_approval_wait(ctx, member), None, -math.inf
     async for _ in ctx.rounds(math.inf):
@@ -118,7 +118,7 @@ async def _approved(ctx: StepContext, member: NodeSeen, progress: Mapping[str, o
             raise SuspendedError(paused(ctx.task_id))
         await ctx.undo_log.continue_jobs()
         if ctx.plan.drained:
-            with suppress(EngineError):  # the next round tries again
+            with suppress(EngineError):  # retried on the next poll
                 await ctx.undo_log.add_token(EXCLUDE_NAME, ctx.node.name)
         if (begun_s := ctx.clock.elapsed_s()) < read_at_s:
             continue
@@ -164,7 +164,7 @@ async def _joined(ctx: StepContext) -> NodeSeen:
 
 
 async def require_as_planned(ctx: StepContext, seen: NodeSeen) -> None:
-    """Raise StepFailedError unless the node has the engine, the image and the zone of the plan."""
+    """Raise StepFailedError unless the node has the planned engine, image and zone."""
     if (seen.engine, seen.version) != (ctx.image.engine, ctx.image.version):
         raise StepFailedError(
             f"the node rejoined running {seen.engine} {seen.version} instead of {ctx.image.reference}",
@@ -182,7 +182,7 @@ async def require_as_planned(ctx: StepContext, seen: NodeSeen) -> None:
             f"the canary rejoined as {named(seen.reported_name)}, so its allocation exclusion does not apply",
             remedy=f"set node.name to {named(seen.name)}, restart the node, then try again",
         )
-    # What others install need not be one of our images: then the version is all there is.
+    # An external installation need not be one of our images, so only its version can be checked.
     installed = await ctx.hosts.current_image(ctx.node) if isinstance(ctx.hosts, Provisioner) else ctx.image.id
     if installed != ctx.image.id:  # two images of one version look the same to the engine
         raise StepFailedError(
@@ -199,9 +199,9 @@ async def require_as_planned(ctx: StepContext, seen: NodeSeen) -> None:
 
 
 async def _stable(ctx: StepContext, progress: Mapping[str, object]) -> Health:
-    """Wait for green, or for yellow if mixed versions explain every unassigned copy. Each report has `progress`, too.
+    """Wait for green health, or for yellow if mixed versions explain every unassigned shard copy.
 
-    Raises StepFailedError after `rejoin_timeout_s` in which nothing has moved.
+    `progress` is included in each report. Raises StepFailedError after `rejoin_timeout_s` without progress.
     """
     recoveries, waiting = _RecoveryProgress(ctx), Unassigned(ctx)
     gone_since_s: float | None = None
@@ -212,8 +212,8 @@ async def _stable(ctx: StepContext, progress: Mapping[str, object]) -> Health:
             break
         is_last, observed_s = recoveries.stalled, ctx.clock.elapsed_s()
         try:
-            # Right after the join, copies are unassigned and nothing moves yet, so the engine waits for green itself.
-            # The wait is short, because a yellow that mixed versions explain never becomes green.
+            # Right after the join, copies are unassigned and nothing is moving yet, so also wait for green. Keep the
+            # wait short, because a cluster that is yellow due to mixed versions never turns green.
             health = await ctx.engine.health(wait_stable=True, wait_status=Health.GREEN, timeout_s=_LONG_POLL_S)
             members = await ctx.engine.nodes()
             there = {member.name for member in members}
@@ -257,7 +257,7 @@ async def _stable(ctx: StepContext, progress: Mapping[str, object]) -> Health:
 
 
 class _RecoveryProgress:
-    """Whether copies still arrive. Terabytes may take hours."""
+    """Tracks whether shard recovery is still making progress, because terabytes of data can take hours."""
 
     def __init__(self, ctx: StepContext) -> None:
         self._ctx = ctx
@@ -281,7 +281,7 @@ class _RecoveryProgress:
 
 
 async def return_clients(ctx: StepContext) -> str | None:
-    """Put the node back into the load balancer if Shardlift removed it. Return the hook's answer."""
+    """Add the node back to the load balancer if Shardlift removed it, and return the hook's response."""
     try:
         return await ctx.load_balancer.put_back(ctx.node)
     except HookError as error:

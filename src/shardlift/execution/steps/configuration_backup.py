@@ -1,4 +1,4 @@
-"""Sub-step 5: a backup of the node's configuration."""
+"""Sub-step 5: back up the node's configuration."""
 
 from __future__ import annotations
 
@@ -7,10 +7,10 @@ from shardlift.execution.host_work import host_work
 
 
 async def configuration_backup(ctx: StepContext) -> Outcome:
-    """Copy configuration, keystore, certificates and plugin list off the node.
+    """Back up the node's configuration, keystore, certificates and plugin list.
 
-    Checks first: whether the node gets another engine or zone at all. May run twice: the host keeps one backup per
-    task, and returns it again.
+    Checks first: whether the node's engine or zone changes at all. May run twice: the host keeps one backup per task,
+    and returns it again.
     """
     if not ctx.replaced:
         return ONLY_RESTARTED

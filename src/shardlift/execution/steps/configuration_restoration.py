@@ -1,4 +1,4 @@
-"""Sub-step 8: the configuration, translated to the target version."""
+"""Sub-step 8: restore the configuration, translated to the target version."""
 
 from __future__ import annotations
 
@@ -7,9 +7,9 @@ from shardlift.execution.host_work import host_work
 
 
 async def configuration_restoration(ctx: StepContext) -> Outcome:
-    """Fit the node's configuration to the target version. It gets new defaults; the operator's lines stay.
+    """Adapt the node's configuration to the target version, adding new defaults and keeping the operator's lines.
 
-    Checks first: whether the node got another engine or zone at all. May run twice: a file that fits already does
+    Checks first: whether the node's engine or zone changed at all. May run twice: a file that is already adapted does
     not change again.
     """
     if not ctx.replaced:

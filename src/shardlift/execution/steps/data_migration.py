@@ -1,4 +1,4 @@
-"""Sub-step 0: shard copies leave the node."""
+"""Sub-step 0: relocate shard copies off the node."""
 
 from __future__ import annotations
 
@@ -11,19 +11,19 @@ from shardlift.model import SubStep
 
 
 async def data_migration(ctx: StepContext) -> Outcome:
-    """Move the shard copies off the node that the cluster would lose or miss while it is away.
+    """Relocate the shard copies that the cluster would lose or need while the node is down.
 
-    Which ones these are depends on the strategy. If the plan has a spare node, that node joins the cluster first.
+    The strategy determines which ones. If the plan has a spare node, that node joins the cluster first.
 
-    Checks first: whether our cluster settings are still in force, and which copies are still on the node. May run
-    twice: it only moves copies that are still there, and finds its spare node in the undo log.
+    Checks first: whether our cluster settings are still in effect, and which copies are still on the node. May run
+    twice: it only moves the remaining copies, and finds its spare node in the undo log.
     """
     if ctx.plan.spare is None:
         return await evacuate(ctx)
     await ctx.undo_log.reassert()
     begun_s = ctx.clock.elapsed_s()
     if "spare" in ctx.evidence_of(SubStep.NODE_REPLACEMENT):
-        # Someone started the half-upgraded node. It already has the data folder of the spare node, and keeps it.
+        # The half-upgraded node was started externally. It already has the spare node's data directory, and keeps it.
         return await with_raised_rate(ctx, move_last_copies)
     if ctx.plan.has_temporary_master:
         await join_temporary_master(ctx)
@@ -32,11 +32,11 @@ async def data_migration(ctx: StepContext) -> Outcome:
             {"spare": ctx.plan.spare, "spare_boot_s": round(ctx.clock.elapsed_s() - begun_s, 3)},
         )
     spare = await join_spare(ctx, ctx.plan.spare)
-    # A value of its own: other nodes do not wait for this boot, and the ETA uses the duration of evacuations.
+    # Recorded separately, because the ETA uses evacuation times and later nodes do not wait for this boot.
     boot_s = ctx.clock.elapsed_s() - begun_s
     done = await evacuate(with_empty_node(ctx, ctx.plan.fills or spare.name))
     if ctx.plan.takes_over:
-        # The spare node stops when it hands over its data folder. So copies that only it has must leave it, too.
+        # The spare node stops to hand over its data directory, so its unreplicated shards must move too.
         only_on_spare = context_of_spare(ctx, spare, also_away=frozenset({ctx.node.name}))
         await with_raised_rate(only_on_spare, move_last_copies)
     return Outcome(

@@ -1,4 +1,4 @@
-"""Sub-step 2: the cluster elects another master while the old one still runs."""
+"""Sub-step 2: elect a different master while the current one is still running."""
 
 from __future__ import annotations
 
@@ -8,16 +8,17 @@ from shardlift.execution.undo_log import VOTING
 
 
 async def master_handover(ctx: StepContext) -> Outcome:
-    """Let the cluster elect another master before this one stops, so that no write waits for an election time-out.
+    """Have the cluster elect a different master before this one stops, so that writes do not stall.
 
-    A voting exclusion makes the elected master step down. Shardlift removes the exclusion right after the election.
-    While it is in force, only one of three masters votes, and the loss of that one would halt the cluster.
+    Otherwise they would wait for an election timeout. A voting exclusion makes the elected master step down, and is
+    removed right after the election. While it is in effect, only one of three masters votes, and losing that one would
+    halt the cluster.
 
-    Masters that stop together with the node must not succeed it, so they are excluded too. They come first: then the
-    elected master steps down only once, in favour of a master that stays.
+    Masters that stop together with the node must not be elected, so they are excluded first. The elected master then
+    steps down only once, in favor of a master that stays up.
 
-    Checks first: whether the node is the elected master. May run twice: if another master is elected, it only removes
-    our exclusions.
+    Checks first: whether the node is the elected master. May run twice: if a different master is elected, it only
+    removes our exclusions.
     """
     elected = await ctx.engine.elected()
     if elected != ctx.node.name:
@@ -40,7 +41,7 @@ async def _wait_for_election(ctx: StepContext) -> str:
         try:
             elected = await ctx.engine.elected()
         except EngineError:
-            continue  # the cluster does not answer during the election
+            continue  # the cluster does not respond during the election
         if elected is not None and elected not in ctx.away:
             return elected
     raise StepFailedError(

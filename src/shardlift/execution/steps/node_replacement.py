@@ -1,4 +1,4 @@
-"""Sub-step 7: the node gets the engine of the target image."""
+"""Sub-step 7: replace the node's engine with that of the target image."""
 
 from __future__ import annotations
 
@@ -7,13 +7,13 @@ from shardlift.execution.host_work import host_work
 
 
 async def node_replacement(ctx: StepContext) -> Outcome:
-    """Switch the stopped node to the target engine by one atomic rename.
+    """Switch the stopped node to the target engine with one atomic rename.
 
-    If the plan says so, the node gets an empty data path, or the data folder of its spare node. The old data stays on
-    the host until the node is back. If the node is only restarted, its host now runs the script, and reboots.
+    If planned, the node gets an empty data path or its spare node's data directory. The old data stays on the host
+    until the node has rejoined. For a restart, the host runs the user's script and reboots instead, if requested.
 
-    Checks first: whether the cluster misses data, before the old data path is set aside. May run twice: the host
-    records the switch by task, and does not repeat it.
+    Checks first: whether the cluster is missing data, before the old data path is set aside. May run twice: the host
+    records the switch per task, and does not repeat it.
     """
     if ctx.replaced:
         return await host_work(ctx.policy).replace(ctx)

@@ -1,4 +1,4 @@
-"""Sub-step 6: the engine process stops."""
+"""Sub-step 6: stop the engine process."""
 
 from __future__ import annotations
 
@@ -14,16 +14,16 @@ from shardlift.hosts.at_once import on_each
 from shardlift.hosts.ssh.scripts import script_of
 from shardlift.system.deadlines import STOP_CHECK_VALID_S
 
-# A node that does not answer for a moment is not away.
+# A node that is only briefly unresponsive does not count as down.
 _BLIP_S = 10.0
 
 
 async def node_shutdown(ctx: StepContext) -> Outcome:
-    """Stop the engine process: SIGTERM, a limited wait, and SIGKILL only after that.
+    """Stop the engine process with SIGTERM, followed by SIGKILL after a timeout.
 
-    Checks first what may have changed since the safety check: all other nodes are in the cluster and answer, they can
-    elect a master, no shard has its only started copy here, and no snapshot runs. May run twice: a process that has
-    ended stays ended.
+    Checks first what may have changed since the safety check: all other nodes are in the cluster and respond, they can
+    elect a master, no shard has its only started copy here, and no snapshot is running. May run twice: stopping a
+    stopped process does nothing.
     """
     await require_means(ctx)
     if await ctx.hosts.process(ctx.node) is not None:
@@ -45,7 +45,7 @@ async def require_means(ctx: StepContext) -> None:
 
 
 async def _check_other_hosts(ctx: StepContext) -> None:
-    """Before the first stop, find a host that would halt the upgrade later, with the cluster on two versions."""
+    """Check the other hosts before the first stop, so that none halts the upgrade later with mixed versions."""
     installs = ctx.replaced and ctx.node.image_id != ctx.image.id and not ctx.policy.operated
     if installs and ctx.hosts.inspects and not ctx.upgraded_batches:
         others = [node for node in ctx.cluster.nodes if node.name not in ctx.away]
@@ -53,7 +53,10 @@ async def _check_other_hosts(ctx: StepContext) -> None:
 
 
 async def _check_stop(ctx: StepContext) -> StepContext:
-    """Return a context that repeats these checks if the stop is delayed, for example by a suspension."""
+    """Check that the node can stop, and return a context that repeats the check if the stop is delayed.
+
+    A suspension of this process is one cause of such a delay.
+    """
     checked_s = await _require_may_stop(ctx)
 
     async def recheck() -> bool:
@@ -69,10 +72,10 @@ async def _check_stop(ctx: StepContext) -> StepContext:
 
 
 async def _require_may_stop(ctx: StepContext) -> float:
-    """Raise StepFailedError unless the cluster can do without the node now. Return when that observation began.
+    """Raise StepFailedError unless the node can be stopped safely now. Returns the start time of that check.
 
-    A master-eligible node that hangs stays in the cluster for half a minute, but its vote is already missing. The
-    last copies of new indices leave first, if the plan moves such copies.
+    A hung master-eligible node stays in the cluster for half a minute, but its vote is already missing. Unreplicated
+    shards of new indices are relocated first, if the plan moves such copies.
     """
     problem, moved_s = None, None
     async for _ in ctx.rounds(ctx.settings.drain_timeout_s):
@@ -94,7 +97,7 @@ async def _require_may_stop(ctx: StepContext) -> float:
 
 
 async def snapshots_end(ctx: StepContext) -> None:
-    """Wait for snapshots that have begun since the safety check. The stop of the node would make them incomplete."""
+    """Wait for snapshots that started after the safety check, because stopping the node would make them partial."""
     async for _ in ctx.rounds(ctx.settings.safety_timeout_s):
         if not await ctx.engine.snapshot_runs():
             return

@@ -1,4 +1,4 @@
-"""Sub-step 10: the engine starts and answers HTTP."""
+"""Sub-step 10: start the engine and wait for it to respond over HTTP."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from shardlift.model import EXCLUDE_NAME
 
 
 async def node_start(ctx: StepContext) -> Outcome:
-    """Start the engine and wait until it answers HTTP. If the process ends before that, the sub-step fails at once.
+    """Start the engine and wait until it responds over HTTP. Fails immediately if the process exits.
 
     Checks first: whether a canary is still excluded from allocation, so that it joins without shards. May run twice:
     the host never starts a second process for the same node.

@@ -1,4 +1,4 @@
-"""Sub-step 9: plugins of the target version."""
+"""Sub-step 9: verify the plugins of the target version."""
 
 from __future__ import annotations
 
@@ -7,10 +7,10 @@ from shardlift.execution.host_work import host_work
 
 
 async def plugin_installation(ctx: StepContext) -> Outcome:
-    """Make sure that the node has every plugin that it had before, in the target version.
+    """Verify that the upgraded node has every plugin that it had before.
 
-    Plugins are part of the image. So this sub-step installs nothing; it compares the engine's plugins with the backup.
-    For the same reason it may run twice.
+    Plugins are part of the image, so this installs nothing. It only compares the engine's plugins with the backup, and
+    therefore may run twice.
     """
     if not ctx.replaced:
         return ONLY_RESTARTED

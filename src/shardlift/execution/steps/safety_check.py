@@ -1,4 +1,4 @@
-"""Sub-step 1: every rule once more, right before the node leaves."""
+"""Sub-step 1: evaluate the safety rules again, right before the node stops."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from shardlift.model import Finding, Health, Observation, Severity
 from shardlift.planning.rules.lists import check_node
 from shardlift.text.readable import counted
 
-# Findings of these rules can disappear without anybody's help, as the pin of a shrink does. A red cluster gets less
+# Findings of these rules can clear without intervention, such as shards pinned for a shrink. A red cluster gets less
 # time than the others.
 _PASSING = frozenset(
     {
@@ -25,13 +25,13 @@ _LAST_COPY = "last_started_copy"
 
 
 async def safety_check(ctx: StepContext) -> Outcome:
-    """Check every node rule on a fresh observation, and record the identity of the node.
+    """Evaluate every node rule on a fresh observation, and record the node's identity.
 
-    If only passing conditions forbid the stop, such as a snapshot, the sub-step waits for a limited time. Any other
+    If only transient conditions such as a snapshot block the stop, the sub-step waits for a limited time. Any other
     finding of severity `block` fails the task.
 
-    Checks first: whether our cluster settings are still in force. May run twice: apart from these settings it only
-    moves the last copies of new indices. A resumed task repeats it, because an old result proves nothing.
+    Checks first: whether our cluster settings are still in effect. May run twice: apart from these settings, it only
+    moves the last copies of new indices. A resumed task repeats it, because the earlier result may be outdated.
     """
     notes = await ctx.undo_log.reassert()
     seen, findings = await _wait_for_rules(ctx)
@@ -45,7 +45,7 @@ async def safety_check(ctx: StepContext) -> Outcome:
 
 
 async def _wait_for_rules(ctx: StepContext) -> tuple[Observation, tuple[Finding, ...]]:
-    """Return the first observation in which no rule blocks, and its warnings. Raises StepFailedError."""
+    """Poll until no rule blocks, and return that observation with its warnings. Raises StepFailedError."""
     blocking: tuple[Finding, ...] = ()
     look_at_s, red_since_s = ctx.clock.elapsed_s(), None
     async for left_s in ctx.rounds(ctx.settings.safety_timeout_s):
@@ -74,7 +74,10 @@ async def _wait_for_rules(ctx: StepContext) -> tuple[Observation, tuple[Finding,
 
 
 async def _passing(ctx: StepContext, blocking: tuple[Finding, ...]) -> str | None:
-    """Return what to wait for, None if that is in vain. Last copies of new indices leave once nothing else blocks."""
+    """Return what to wait for, or None if waiting cannot clear the blocking findings.
+
+    Starts relocating the last copies of new indices once nothing else blocks.
+    """
     rules = {finding.rule for finding in blocking}
     if rules == {_LAST_COPY} and ctx.plan.moves_last_copies:
         late = await move_late_copies(ctx)

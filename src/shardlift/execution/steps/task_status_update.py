@@ -1,4 +1,4 @@
-"""Sub-step 12: the node counts as done."""
+"""Sub-step 12: clean up and mark the node as done."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ from shardlift.model import Health, SubStep
 
 
 async def task_status_update(ctx: StepContext) -> Outcome:
-    """Delete what only the way back needed: the node's old data, and its spare node if no other node needs it.
+    """Delete what was kept only for a revert: the node's old data, and its spare node if no other node needs it.
 
-    Checks first: whether the cluster is red, because then the old data may be the only copy. May run twice: what is
-    gone stays gone.
+    Checks first: whether the cluster is red, because the old data may then be the only copy. May run twice: deletion is
+    idempotent.
     """
     if ctx.plan.fresh_data and (await ctx.engine.health()).status is Health.RED:
         raise StepFailedError(

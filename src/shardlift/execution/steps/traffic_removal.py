@@ -1,4 +1,4 @@
-"""Sub-step 3: clients stop using the node."""
+"""Sub-step 3: drain client traffic from the node."""
 
 from __future__ import annotations
 
@@ -10,17 +10,17 @@ from shardlift.execution.context import Outcome, StepContext, StepFailedError
 from shardlift.model import Leftovers, TrafficHook
 from shardlift.text.remedy import advise
 
-# A request that was already on its way can arrive right after a look.
+# A request that is already in transit can arrive right after a poll.
 _QUIET_LOOKS = 2
 
 
 async def traffic_removal(ctx: StepContext) -> Outcome:
-    """Remove the node from the load balancer, and wait until no request is in flight on it.
+    """Remove the node from the load balancer, and wait for its in-flight requests to finish.
 
-    Without a traffic hook, clients have to retry on another node; Shardlift then only reports the open requests.
+    Without a traffic hook, clients have to retry on another node, and Shardlift only reports the open requests.
 
-    Checks first: whether the hook works and applies to this node. May run twice: the undo log knows a node that
-    Shardlift removed, and a second removal changes nothing.
+    Checks first: whether the hook works and applies to this node. May run twice: the undo log tracks removed nodes, and
+    a second removal changes nothing.
     """
     hook = ctx.load_balancer.hook
     if ctx.load_balancer.unreadable is not None:
@@ -62,7 +62,7 @@ async def _wait_for_requests(ctx: StepContext, hook: TrafficHook, answer: str, e
         await ctx.unless_aborted("before the node was stopped")
         seen = _InFlight(await ctx.engine.in_flight(ctx.node.name), await _sessions(ctx))
         quiet = quiet + 1 if seen.none else 0
-        if quiet >= (_QUIET_LOOKS if left_s else 1):  # nothing is still on its way after the whole timeout
+        if quiet >= (_QUIET_LOOKS if left_s else 1):  # nothing is still in transit after the full timeout
             waited_s = ctx.clock.elapsed_s() - begun_s
             more = {**seen.evidence, "waited_s": round(waited_s, 3)}
             return Outcome(
@@ -72,7 +72,7 @@ async def _wait_for_requests(ctx: StepContext, hook: TrafficHook, answer: str, e
         await ctx.report({"waiting_for": f"in-flight requests to finish: {seen}", **seen.evidence})
     evidence |= {**seen.evidence, "waited_s": round(ctx.clock.elapsed_s() - begun_s, 3)}
     late = f"still in flight after {hook.in_flight_timeout_s:.0f} s: {seen}"
-    if ctx.policy.downtime:  # clients that go around the load balancer write until the stop, and lose nothing
+    if ctx.policy.downtime:  # clients that bypass the load balancer can write until the stop without loss
         return Outcome(f"The node receives no new client traffic: {answer}. Note: {late}.", evidence)
     if hook.leftovers is Leftovers.GO_ON:
         return Outcome(
@@ -88,7 +88,7 @@ async def _wait_for_requests(ctx: StepContext, hook: TrafficHook, answer: str, e
 
 @dataclass(frozen=True, slots=True)
 class _InFlight:
-    """Open requests on the node, and open sessions of the load balancer to it. None means unknown."""
+    """The number of open requests and load balancer sessions on a node. None means unknown."""
 
     requests: int | None
     sessions: int | None
@@ -109,7 +109,7 @@ class _InFlight:
 
 
 async def _sessions(ctx: StepContext) -> int | None:
-    """Return the open sessions. A load balancer that does not answer counts as one: silence is not zero."""
+    """Return the node's open load balancer sessions, or 1 if the query fails, so that it is not treated as idle."""
     try:
         return await ctx.load_balancer.sessions(ctx.node)
     except HookError:

@@ -1,1 +1,1 @@
-"""The check before a task: an observation of the cluster and its hosts, and the rules."""
+"""Pre-task checks, which observe the cluster and its hosts and evaluate the rules."""

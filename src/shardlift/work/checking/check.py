@@ -1,4 +1,4 @@
-"""The check before a task: an observation, the rules, the dry run, and the engine's answer to the first moves."""
+"""The pre-task check: observe the cluster, evaluate the rules, and dry-run the plan and its first shard moves."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ CLUSTER_FREE = "cluster_free"
 
 
 def require_checkable(cluster: Cluster) -> None:
-    """Raise BusyError with a finding during a task, because the rules would blame others for its settings."""
+    """Raise BusyError with a finding while a task runs, because the rules would flag its temporary settings."""
     try:
         require_free(cluster)
     except BusyError as error:
@@ -53,7 +53,7 @@ def require_checkable(cluster: Cluster) -> None:
 
 
 async def check_intent(backend: Backend, clock: Clock, cluster: Cluster, image: Image, intent: Intent) -> CheckReport:
-    """Check what a request intends. Changes nothing. Raises RefusedError if the cluster does not answer."""
+    """Check a requested operation without changing anything. Raises RefusedError if the cluster is unreachable."""
     report, _ = await check_rules(backend, clock, cluster, image, intent)
     if intent.kind is not TaskKind.UPGRADING or not report.needs_downtime:
         return report
@@ -70,9 +70,9 @@ def add_downtime(intent: Intent) -> Intent:
 async def check_before_hosts(
     backend: Backend, clock: Clock, cluster: Cluster, image: Image, intent: Intent
 ) -> tuple[CheckReport, RuleInput]:
-    """Return what `check_rules` returns, as far as the cluster itself decides it.
+    """Evaluate the rules that depend only on the cluster, and return the report and the rule input.
 
-    It only asks the hosts to which nodes move, because the plan has their addresses.
+    The only hosts queried are those that nodes move to, because the plan includes their addresses.
     """
     rule_input, plan, forecast, findings = await _planned(
         backend, clock, cluster, image, intent, reports={}, new_hosts=None
@@ -93,7 +93,10 @@ async def check_rules(
     reports: Mapping[str, HostReport] | None = None,
     new_hosts: Mapping[str, NewHost] | None = None,
 ) -> tuple[CheckReport, RuleInput]:
-    """Return what `check_intent` returns, and the rule input. `reports`, `new_hosts`: what hosts have said already."""
+    """Evaluate all rules, and return the report and the rule input.
+
+    `reports`, `new_hosts`: results already collected from the hosts.
+    """
     rule_input, plan, forecast, findings = await _planned(
         backend, clock, cluster, image, intent, reports=reports, new_hosts=new_hosts
     )
@@ -122,7 +125,7 @@ async def _planned(
 ) -> tuple[RuleInput, Plan | None, Forecast | None, tuple[Finding, ...]]:
     hosts = backend.hosts(cluster)
     async with backend.engine(cluster) as engine:
-        # Of other clusters, only the engine can read certificates with a password.
+        # In clusters that Shardlift did not create, only the engine can read password-protected certificates.
         readiness = intent.kind is TaskKind.UPGRADING or not isinstance(hosts, Provisioner)
         seen = await _seen(engine, cluster, backend.clock(cluster, clock), readiness=readiness)
         if intent.kind is TaskKind.UPGRADING and not kind_of(cluster.driver).created:
@@ -143,7 +146,10 @@ async def _planned(
 
 
 async def _keep_problems(hosts: Hosts, rule_input: RuleInput, intent: Intent) -> Mapping[str, str] | None:
-    """Return `RuleInput.keep_problems`. If Shardlift queries the hosts later, only the settings count so far."""
+    """Return why nodes cannot save rollback data, for `RuleInput.keep_problems`.
+
+    If the hosts are not queried until later, only the settings are considered.
+    """
     wanted = intent.policy.downtime and intent.kind is TaskKind.UPGRADING and not intent.policy.operated
     if not (wanted and isinstance(hosts, Keeper)):
         return None
@@ -176,7 +182,7 @@ async def _seen(engine: Engine, cluster: Cluster, clock: Clock, *, readiness: bo
 async def build_rule_input(
     seen: Observation, hosts: Hosts | None, cluster: Cluster, image: Image, intent: Intent
 ) -> RuleInput:
-    """Return what the rules read. `hosts` is None for a cluster that is only known by its URL."""
+    """Build the input for the rules. `hosts` is None for a cluster that is only known by its URL."""
     options = extract_options(intent, RuleOptions)
     return RuleInput(
         **options | {"backup_check": intent.backup_check and not intent.snapshot_first},
@@ -201,9 +207,9 @@ async def build_rule_input(
 
 
 async def _refused_moves(engine: Engine, rule_input: RuleInput, forecast: Forecast) -> tuple[Finding, ...]:
-    """Ask the engine, in a dry run of its own, whether it accepts the planned moves off the first drained node.
+    """Dry-run the planned relocations off the first drained node, and return findings for any the engine refuses.
 
-    The engine cannot judge the moves off later nodes, because they start from a state that does not exist yet.
+    The engine cannot evaluate the moves off later nodes, because they start from a state that does not exist yet.
     """
     if not forecast.first_moves:
         return ()

@@ -1,4 +1,4 @@
-"""What the earlier tasks of a cluster say about the next one."""
+"""Duration estimates based on a cluster's previous tasks."""
 
 from __future__ import annotations
 
@@ -15,18 +15,24 @@ _EARLIER_MAX = 3
 
 
 async def usual_node_s(store: Store, cluster: Cluster) -> float | None:
-    """Return how long a node took in the cluster's last good task."""
+    """Return the seconds per node in the cluster's latest successful, unattended task, or None."""
     _, tasks = await store.tasks(cluster.id, limit=_EARLIER_MAX)
     return next((restart_s(one) for one in tasks if one.status is TaskStatus.SUCCESS and not _waited(one)), None)
 
 
 def _waited(task: Task) -> bool:
-    """Whether most of its nodes have waited for a person. In a downtime, all do until a retry."""
+    """Return whether most of the task's nodes waited for an operator.
+
+    After a failed full-cluster restart, all of them wait until the retry.
+    """
     return task.policy.by_hand or (task.plan.downtime and task.execute_times > 1)
 
 
 async def with_usual_time(store: Store, cluster: Cluster, intent: Intent) -> Intent:
-    """Return the intent with that time, if its check will name a downtime. The tasks of large clusters are large."""
+    """Add the estimated time per node to the intent, if its check will report a downtime.
+
+    It is skipped otherwise, because loading the tasks of a large cluster is expensive.
+    """
     masters, data_nodes = (sum(role(node, None) for node in cluster.nodes) for role in (eligible, holds_data))
     if can_roll(masters, data_nodes) and not intent.policy.downtime:
         return intent

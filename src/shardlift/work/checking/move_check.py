@@ -1,4 +1,4 @@
-"""What the check asks about the hosts to which nodes move."""
+"""Checks of the destination hosts for node moves."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from shardlift.text.remedy import advise
 
 
 async def surveyed(hosts: Hosts, cluster: Cluster, seen: Observation, intent: Intent) -> Mapping[str, NewHost]:
-    """Return the new host of each node that moves. Raises one DriverError for all hosts that can take no node."""
+    """Inspect the destination host of each moving node. Raises a single DriverError for all unusable hosts."""
 
     async def survey(name: str) -> NewHost | DriverError:
         try:
@@ -41,7 +41,10 @@ async def surveyed(hosts: Hosts, cluster: Cluster, seen: Observation, intent: In
 
 
 async def foreseen(hosts: Hosts, rule_input: RuleInput, intent: Intent, plan: Plan | None) -> Foreseen:
-    """Return what the nodes would meet on their new hosts, and which files change. Nothing if others do that work."""
+    """Predict the problems and file changes of moving the nodes to their new hosts.
+
+    The result is empty if an operator or a host command does that work.
+    """
     if not rule_input.new_hosts or intent.policy.operated:
         return Foreseen()
     order = rule_input.new_hosts if plan is None else [node.name for node in plan.nodes if node.host]

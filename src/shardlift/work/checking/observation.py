@@ -1,4 +1,4 @@
-"""Looks at a cluster for a check, and again if something is only passing."""
+"""Cluster observation for a check, repeated once if the first result shows a transient state."""
 
 from __future__ import annotations
 
@@ -25,7 +25,10 @@ async def observe(
     abandoned: tuple[AbandonedHistory, ...] = (),
     verifications: Verifications = NO_VERIFICATIONS,
 ) -> Observation:
-    """Return all that the rules of a check need, without new indices. Some clusters create one every few seconds."""
+    """Collect the cluster state that the rules need, ignoring indices that are just being created.
+
+    Some clusters create an index every few seconds.
+    """
     read = partial(engine.observe, readiness=readiness, backups=True, abandoned=abandoned, verifications=verifications)
     seen = await read()
     if not must_observe_again(seen):
@@ -35,7 +38,10 @@ async def observe(
 
 
 async def with_privileges(engine: Engine, seen: Observation) -> Observation:
-    """Return the observation with what the login lacks for the ways back. Both need it only with a repository."""
+    """Return the observation with the privileges that the account lacks for a rollback or a snapshot restore.
+
+    Both need them only if the cluster has a snapshot repository.
+    """
     plugged = any(plugin.name in _SECURITY for node in seen.nodes for plugin in node.plugins)
     if not seen.repositories or not (plugged or any(node.engine is EngineKind.ELASTICSEARCH for node in seen.nodes)):
         return seen

@@ -28,7 +28,7 @@ def find_hops(cluster: Cluster, target: Image, via: Sequence[Image], catalog: Se
 
 
 def make_no_path_error(cluster: Cluster, target: Image, via: Sequence[str]) -> RefusedError:
-    """Return the error for an upgrade path for which `find_hops` has found nothing."""
+    """Build the error for a target version that no upgrade path leads to."""
     if target.id == cluster.image_id:
         return RefusedError(
             f"there is no upgrade path to {target.reference}: cluster {cluster.name} already runs this image",
@@ -45,9 +45,10 @@ def make_no_path_error(cluster: Cluster, target: Image, via: Sequence[str]) -> R
 async def check_hops(
     first: CheckReport, rule_input: RuleInput, images: Sequence[Image], hosts: Hosts | None
 ) -> tuple[HopReport, ...]:
-    """Return a report for each image. `first` and `rule_input` are the check of the first hop.
+    """Check each hop of an upgrade path, and return one report per image.
 
-    `hosts` is None for a cluster that is only known by its URL.
+    `first` and `rule_input` come from the check of the first hop. `hosts` is None for a cluster that is only known by
+    its URL.
     """
     cluster, checks = rule_input.cluster, [first]
     planned = plan_hops((cluster.engine, cluster.version), images, rule_input.seen.indices)
@@ -67,7 +68,7 @@ async def check_hops(
 
 
 def _check_later_hop(later: RuleInput, known: set[_FindingKey]) -> CheckReport:
-    """Omit the findings that an earlier hop has too."""
+    """Check a later hop of an upgrade path, omitting findings already reported for an earlier one."""
     plan, forecast, findings = plan_and_forecast(later)
     new = tuple(one for one in findings if _make_key(one) not in known)
     return replace(CheckReport.of(later, findings, plan, forecast), findings=new, snapshots=None)

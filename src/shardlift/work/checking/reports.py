@@ -1,4 +1,4 @@
-"""The results of checks."""
+"""Report types for pre-task checks."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ from shardlift.planning.way_back import WayBack, first_way_back
 
 @dataclass(frozen=True, slots=True)
 class FileChange:
-    """The same change to a configuration file on some nodes, as a unified diff without passwords.
+    """A configuration file change shared by one or more nodes, as a unified diff without passwords.
 
-    `new_host`: set if the node gets the file on the host to which it moves.
+    `new_host`: set if the file is written on the host that the node moves to.
     """
 
     nodes: tuple[str, ...]
@@ -28,13 +28,17 @@ class FileChange:
 
 @dataclass(frozen=True, slots=True)
 class CheckReport:
-    """The result of a check, which changes nothing. `plan` is None if a finding blocks.
+    """The result of a read-only check.
 
-    `forecast`: the dry run, also of a plan that a finding blocks; None if there is nothing to do. `file_changes`: what
-    the upgrade would change in configuration files, if a rehearsal has shown it. `snapshots`: None for a later hop.
-    `read_first`: the vendor's page about breaking changes, None without a new major version.
-    `rules_held`: the rules that had something to judge, and found nothing. `elected_master`: its name.
-    `downtime`: all nodes would stop together. `way_back`: what undoes an upgrade first.
+    `plan`: None if a finding blocks.
+    `forecast`: the dry run, even of a blocked plan; None if there is nothing to do.
+    `file_changes`: the configuration changes that the upgrade would make, if a rehearsal has shown them.
+    `snapshots`: None for a later hop.
+    `read_first`: the vendor's page on breaking changes; None if the major version does not change.
+    `rules_held`: the rules that applied and passed.
+    `elected_master`: the elected master's node name.
+    `downtime`: all nodes would stop at the same time.
+    `way_back`: the preferred recovery method for the upgrade.
     `with_downtime`: the same check as a full-cluster restart, if the cluster is too small for a rolling upgrade.
     """
 
@@ -57,7 +61,7 @@ class CheckReport:
     def of(
         cls, asked: RuleInput, findings: tuple[Finding, ...], plan: Plan | None, forecast: Forecast | None
     ) -> CheckReport:
-        """Return the report on what the rules and the dry run have found."""
+        """Build a report from the results of the rules and the dry run."""
         seen = asked.seen
         return cls(
             asked.cluster.id, asked.image.id, asked.strategy, findings, plan, forecast,
@@ -70,7 +74,10 @@ class CheckReport:
         )  # fmt: skip
 
     def unless_up_to_date(self) -> CheckReport:
-        """Return the report for someone who has named no target: nothing to do is no obstacle then."""
+        """Return the report without findings if the cluster is already up to date.
+
+        Use this when the user specified no target, because having nothing to do is then not a problem.
+        """
         up_to_date = any(finding.rule == target_differs.id for finding in self.findings)
         return replace(self, findings=(), rules_held=()) if up_to_date else self
 
@@ -80,17 +87,19 @@ class CheckReport:
 
     @property
     def needs_downtime(self) -> bool:
-        """Whether the rules refuse the request because the cluster cannot go on while a node is away."""
+        """Whether the request was refused because the cluster cannot stay available while a node is down."""
         return any(finding.tag is FindingTag.DOWNTIME_POSSIBLE for finding in self.findings)
 
 
 @dataclass(frozen=True, slots=True)
 class HopReport:
-    """What one hop of an upgrade path needs, as far as known today. `download_bytes`: of its image, 0 if it is here.
+    """The requirements of one hop of an upgrade path, as far as they are known now.
 
-    The first hop has the whole `check`, with the engine's answer. A later hop is checked as if all earlier hops were
-    done, and its `check` leaves out findings that an earlier hop has too. `not_in_snapshot`: the indices to rebuild
-    that have no backup; None if that is unknown.
+    The first hop has a complete `check`, including the engine's own dry run. A later hop is checked as if all earlier
+    hops were done, and its `check` omits the findings of earlier hops.
+
+    `download_bytes`: the size of the image, or 0 if it is already downloaded.
+    `not_in_snapshot`: the indices to rebuild that have no backup; None if unknown.
     """
 
     hop: PlannedHop
@@ -100,13 +109,13 @@ class HopReport:
 
     @property
     def blocking(self) -> tuple[Finding, ...]:
-        """Return the findings that block the upgrade path."""
+        """The findings that block the upgrade path."""
         return self.check.blocking
 
 
 @dataclass(frozen=True, slots=True)
 class UpgradePathReport:
-    """An upgrade path: its hops in order. Nothing was changed."""
+    """The read-only check results for all hops of an upgrade path, in order."""
 
     cluster_id: str
     hops: tuple[HopReport, ...]

@@ -1,4 +1,4 @@
-"""Long work on large clusters, done so that the others do not wait for it."""
+"""Offloading of slow computations for large clusters, so that they do not block the event loop."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from shardlift.model import Observation
 
 P = ParamSpec("P")
 T = TypeVar("T")
-_LARGE = 5_000  # shard copies; below, a plan takes a tenth of a second at most
+_LARGE = 5_000  # shard copies; below this, planning takes at most 0.1 s
 
 
 async def in_thread_if_large(seen: Observation, work: Callable[P, T], *args: P.args, **more: P.kwargs) -> T:
-    """Do the work in a thread if the cluster is large. Meanwhile this process renews leases and answers others."""
+    """Run `work` in a thread if the cluster is large, so that lease renewals and requests are not blocked."""
     if len(seen.shards) < _LARGE:
         return work(*args, **more)
     return await asyncio.to_thread(work, *args, **more)

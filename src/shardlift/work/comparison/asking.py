@@ -1,4 +1,4 @@
-"""Gives the same queries to both versions in the sandbox."""
+"""Runs the same queries against both versions in the sandbox."""
 
 from __future__ import annotations
 
@@ -25,15 +25,19 @@ from shardlift.errors import DriverError
 from shardlift.model.comparison import Described, Origin, Query, Request
 from shardlift.work.comparison.bench import Bench, fine, path, refusal
 
-_ASKING_S = 1800.0  # for each version; after that, no further queries begin
-_MADE_AT_ONCE, _OWN_AT_ONCE = 200, 20  # the application's own can be slow
+_ASKING_S = 1800.0  # per version; no new queries start after this
+_MADE_AT_ONCE, _OWN_AT_ONCE = 200, 20  # application queries can be slow
 _DOCUMENTS, _RARE_FIELDS = (100, 10, 1), 20
 _RUNS_IF_SLOW = 5
 
 
 @dataclass(slots=True)
 class Asking:
-    """`names`: the words of the copied indices that are no data. `hits`, `fields`: of each index."""
+    """Generates queries and runs them against the old and the new version.
+
+    `names`: identifiers from the copied indices that are not user data.
+    `hits`, `fields`: sample documents and field names, by index.
+    """
 
     bench: Bench
     cases: list[Case] = field(default_factory=list)
@@ -44,7 +48,7 @@ class Asking:
     _end_s: float = 0
 
     async def make_queries(self, index: str) -> None:
-        """Add those for an index in the sandbox, whose mappings can be older than those of the cluster."""
+        """Generate queries for an index from its mappings in the sandbox, which can be older than the cluster's."""
         self.bench.say("generating queries from the mappings")
         if not fine(reply := await self.bench.do("GET", path(index, "?flat_settings=true"))):
             raise DriverError(
@@ -58,7 +62,7 @@ class Asking:
         self.names |= {index, *analyzers_of(copy), *self.fields[index]}
 
     async def _documents(self, index: str, mappings: Mapping[str, Any]) -> list[Any]:
-        """Return documents from all over the index, and one for each kind of field that these lack."""
+        """Fetch random documents from the index, plus one for each kind of field that they lack."""
 
         async def hits(queries: Sequence[object], size: int) -> list[Any]:
             bodies = ({"size": size, "query": one} for one in queries)
@@ -66,7 +70,7 @@ class Asking:
             return [hit for reply in replies if fine(reply) for hit in reply.body["hits"]["hits"]]
 
         found: list[Any] = []
-        for size in _DOCUMENTS:  # an answer with large documents is cut
+        for size in _DOCUMENTS:  # a response with large documents is truncated
             found = found or await hits([{"function_score": {"random_score": {"seed": 1, "field": "_seq_no"}}}], size)
         sources = [hit.get("_source", {}) for hit in found]
         lacking = [one for one in typical(fields_of(mappings), sources) if not (one.nested or one.values(sources))]
@@ -74,7 +78,7 @@ class Asking:
         return found + (await hits(rare, 1) if rare else [])
 
     async def ask_old(self, release: str) -> None:
-        """Ask twice, which shows the noise."""
+        """Run the queries on the old version twice, to detect nondeterministic results."""
         self._end_s = self.bench.clock.elapsed_s() + _ASKING_S
         await self._round([one for one in self.cases if not one.query.creates_index], f"querying {release}", old=True)
         searches = (one for one in self.cases if "_search" in one.query.endpoint and not one.query.writes)
@@ -92,9 +96,10 @@ class Asking:
         await self._create_indices(self.cases, old=True)
 
     async def ask_new(self, release: str, without: Iterable[str]) -> None:
-        """Ask twice, because a new version can vary where the old one did not. Writes come last. Set `Case.seen`.
+        """Run the queries on the new version, and store the differences in `Case.seen`.
 
-        `without`: indices that it cannot open.
+        Reads run twice, because the new version can vary where the old one did not. Writes run last. `without` lists
+        the indices that the new version cannot open.
         """
         self._end_s, lost = self.bench.clock.elapsed_s() + _ASKING_S, set(without)
         cases = [one for one in self.cases if comparable(one.old) and lost.isdisjoint(one.query.indices)]
@@ -112,7 +117,7 @@ class Asking:
         await asyncio.to_thread(_judge, cases, usual)
 
     async def _create_indices(self, cases: Sequence[Case], *, old: bool) -> None:
-        """Delete each index immediately, because its template may add it to an alias."""
+        """Create an index from each template and delete it immediately, because it may be added to an alias."""
         for one in cases:
             if one.query.creates_index and self.bench.clock.elapsed_s() <= self._end_s:
                 self.bench.say("creating an index from each template")
@@ -133,7 +138,7 @@ class Asking:
             (one.old if old else one.new).runs.append(sharing(answer, one.old.runs[0]) if one.old.runs else answer)
 
     async def _answers(self, queries: Sequence[Query], stage: str, *, old: bool) -> list[Answer]:
-        """Return the answers in their order. The last ones are missing if the time is over."""
+        """Run the queries in batches and return their results in order, stopping early if time runs out."""
         answers: list[Answer] = []
         while len(answers) < len(queries) and self.bench.clock.elapsed_s() <= self._end_s:
             self.bench.say(stage, done_queries=len(answers), total_queries=len(queries))

@@ -1,4 +1,4 @@
-"""The engine in the sandbox, as the parts of a comparison use it."""
+"""A client for the engine in the comparison sandbox."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def fine(reply: Reply) -> bool:
 
 
 def refusal(reply: Reply, names: Collection[str] = (), request: Request | None = None) -> str:
-    """Return why the engine has refused a request of ours, without values."""
+    """Return why the engine rejected a request, with data values masked."""
     if reply.too_large:
         return TOO_LARGE
     said = reason_of(reply.body.get("error")) if isinstance(reply.body, dict) else ""
@@ -39,7 +39,7 @@ def refusal(reply: Reply, names: Collection[str] = (), request: Request | None =
 
 @dataclass(slots=True)
 class Bench:
-    """`progress`: what happens now, as `Job.progress` has it."""
+    """Sends requests to the sandbox engine. `progress` holds the current stage, in the format of `Job.progress`."""
 
     sandbox: Sandbox
     clock: Clock
@@ -55,7 +55,10 @@ class Bench:
         return replies
 
     async def send_some(self, requests: Sequence[Request], each_s: int = QUERY_S) -> list[Reply]:
-        """Return the answers to the first requests, at least one. Raises DriverError if the engine has ended."""
+        """Send requests, and return the responses for as many as were processed (at least one).
+
+        Raises DriverError if the engine has exited.
+        """
         replies = await self.sandbox.ask(requests, each_s=each_s)
         if not replies[-1].status and not (await self.sandbox.ask([_ALIVE], each_s=QUERY_S))[0].status:
             raise DriverError(
@@ -65,17 +68,17 @@ class Bench:
         return replies
 
     async def do(self, method: str, address: str, body: Mapping[str, Any] | str | None = None) -> Reply:
-        """Send one request that may take minutes."""
+        """Send a single request with a long timeout."""
         return (await self.send([Request(method, address, body)], WORK_S))[0]
 
     async def ready(self) -> None:
-        """Wait for the election. Raises DriverError unless the sandbox itself answers."""
+        """Wait for the master election. Raises DriverError unless the response comes from the sandbox cluster."""
         reply = await self.do("GET", "/_cluster/health?master_timeout=120s&wait_for_events=languid&timeout=120s")
         if not isinstance(reply.body, dict) or reply.body.get("cluster_name") != "sandbox":
             raise DriverError(f"the engine in the sandbox is not ready: {refusal(reply)}", remedy="try again")
 
     async def opened(self) -> None:
-        """Wait until each index is open, or the engine has given up on it. Raises DriverError if it is slow."""
+        """Wait until every index is open or the engine has given up on it. Raises DriverError on timeout."""
         idle = 0
         for _ in range(WORK_S // _LOOK_S):
             health = (await self.do("GET", f"/_cluster/health?wait_for_status=yellow&timeout={_LOOK_S}s")).body or {}

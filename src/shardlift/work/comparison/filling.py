@@ -1,4 +1,4 @@
-"""Fills the sandbox with indices: from their newest snapshot if the host can read it, or else with a sample."""
+"""Loads indices into the sandbox, from their latest snapshot if the host can read it, or else as a sample."""
 
 from __future__ import annotations
 
@@ -21,13 +21,19 @@ from shardlift.text.readable import some
 from shardlift.text.remedy import advise
 from shardlift.work.comparison.bench import WORK_S, Bench, fine, path, refusal
 
-_FILLING_S = 1800.0  # after that, no further index begins
+_FILLING_S = 1800.0  # no further index is copied after this
 _PLAIN_INDICES = "/_index_template/shardlift-copies"
 
 
 @dataclass(slots=True)
 class Filling:
-    """`backups`: by index. `repositories`: their definitions. `filters`: the account's. `left_out`: why, by index."""
+    """Copies the selected indices into the sandbox.
+
+    `backups`: the backup of each index.
+    `repositories`: the repository definitions.
+    `filters`: the account's read filters.
+    `left_out`: why each skipped index was not copied.
+    """
 
     bench: Bench
     samples: Samples
@@ -40,7 +46,7 @@ class Filling:
     _registered: dict[str, bool] = field(default_factory=dict)
 
     async def fill(self, choice: Choice) -> list[Copied]:
-        """Return what the sandbox has in the end. All of it is on its disk."""
+        """Copy the selected indices into the sandbox, flush them to disk, and return those that were copied."""
         copied, end_s = [], self.bench.clock.elapsed_s() + _FILLING_S
         described = {one.name: one async for one in self.samples.described(choice.indices)}
         # Elasticsearch's built-in templates would reserve names such as `logs-*-*` for data streams.
@@ -68,14 +74,14 @@ class Filling:
         return copied
 
     def _note_filters(self, sampled: Sequence[Described]) -> None:
-        """Samples are read through the account's filters, and snapshots are not."""
+        """Warn that samples may be incomplete: unlike snapshots, they are read through the account's filters."""
         known = self.filters.known
         if filtered := [one.name for one in sampled if any(x.can_match((one.name, *one.aliases)) for x in known)]:
             self.notes.append(
                 f"The samples of {some(filtered)} contain only the documents and fields that the account can read, "
                 f"because it has {some([str(one) for one in known])}"
             )
-        # The printed roles have no filters, and may not read role definitions.
+        # The roles from `shardlift cluster role` have no filters, and cannot read role definitions.
         if sampled and (roles := [one for one in self.filters.unreadable_roles if not one.startswith("shardlift")]):
             self.notes.append(
                 f"The samples may lack documents or fields, because Shardlift cannot check "
@@ -83,7 +89,7 @@ class Filling:
             )
 
     async def _restored(self, index: str) -> str:
-        """Return the snapshot from which the index has come, empty if that is not possible."""
+        """Restore an index into the sandbox. Returns the snapshot name, or an empty string on failure."""
         backup = self.backups[index]
         if not await self._readable(backup.repository):
             return ""
@@ -106,7 +112,10 @@ class Filling:
         return ""
 
     async def _readable(self, repository: str) -> bool:
-        """Register the repository in the sandbox. Without a network, only one in a folder can work."""
+        """Register a snapshot repository in the sandbox, and return whether it is readable.
+
+        The sandbox has no network, so only file system repositories work.
+        """
         if repository not in self._registered:
             found, address = self.repositories.get(repository, {}), f"/_snapshot/{quote(repository, safe='')}"
             why = f"its type is {found.get('type')}, and the sandbox has no network"
@@ -119,7 +128,7 @@ class Filling:
         return self._registered[repository]
 
     async def _sample(self, index: Described) -> str:
-        """Copy the first documents of the index. Return why that is not possible, empty if it has worked."""
+        """Copy the first documents of an index. Returns the reason for a failure, or an empty string on success."""
         if index.mappings.get("_source", {}).get("enabled") is False:
             return "sampling requires _source"
         names = {index.name, *names_of(index.mappings)}
@@ -147,7 +156,7 @@ class Filling:
         return "the sandbox rejected its stored documents" if refused == documents > 0 else ""
 
     async def _write(self, index: str, lines: str, count: int) -> int:
-        """Return how many documents the sandbox has refused."""
+        """Bulk-index documents into the sandbox, and return how many were rejected."""
         reply = await self.bench.do("POST", path(index, "/_bulk?filter_path=items.*.error.type"), lines)
         return len(reply.body.get("items", ())) if fine(reply) else count
 

@@ -22,9 +22,10 @@ NO_INPUT = "no stored document is usable input; add a _simulate request to --que
 
 @dataclass(slots=True)
 class SandboxObjects:
-    """Both mappings have a reason by the object's label.
+    """The cluster's scripts, pipelines, templates and aliases, recreated in the sandbox.
 
-    `failed`: the sandbox has rejected them. `if_unused`: what to report unless a request turns out to run them.
+    `failed`: why the sandbox rejected an object, by label.
+    `if_unused`: the reason to report if no request exercises an object, by label.
     """
 
     bench: Bench
@@ -35,7 +36,11 @@ class SandboxObjects:
     _aliases: list[str] = field(default_factory=list)
 
     async def create(self, queries: Sequence[Query], names: Collection[str]) -> None:
-        """`queries`: of the application. `names`: words that an error may show."""
+        """Create the stored objects and aliases in the sandbox.
+
+        `queries`: the application's queries.
+        `names`: identifiers that are safe to show in an error.
+        """
         self.bench.say("creating scripts, pipelines, templates and aliases")
         objects, self._aliases = self.objects, await asyncio.to_thread(self.router.choose_aliases, queries)
         requests = await asyncio.to_thread(self._creation_requests)
@@ -50,7 +55,7 @@ class SandboxObjects:
         self.if_unused |= dict.fromkeys(similar, "other aliases have the same kind of filter")
 
     async def queries(self, hits: Mapping[str, Sequence[Body]], fields: Mapping[str, Collection[str]]) -> list[Query]:
-        """Return the requests that exercise the objects. Both arguments are by copied index."""
+        """Return requests that exercise the stored objects. Both arguments are keyed by index name."""
         objects, aliases = self.objects, [one for one in self._aliases if alias_label(one) not in self.failed]
         match_all: Body = {"query": {"match_all": {}}}
         found = [
@@ -73,7 +78,10 @@ class SandboxObjects:
         return [key for key in self.objects.of_application(*kinds) if self.objects.label(key) not in self.failed]
 
     async def _pipeline_query(self, key: Key, hits: Mapping[str, Sequence[Body]]) -> Query:
-        """Without usable input, the request only shows whether the target accepts the definition."""
+        """Build a `_simulate` request for an ingest pipeline.
+
+        Without usable input, the request only shows whether the target version accepts the definition.
+        """
         objects, label = self.objects, self.objects.label(key)
         self.bench.say("choosing input for the ingest pipelines")
         settings = ("index.default_pipeline", "index.final_pipeline")

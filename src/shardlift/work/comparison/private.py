@@ -1,4 +1,4 @@
-"""What comparisons have of values of documents and queries. It stays in the memory of this process."""
+"""Document and query values used in comparisons, which are kept only in this process's memory."""
 
 from __future__ import annotations
 
@@ -8,15 +8,17 @@ from dataclasses import dataclass, field
 
 from shardlift.model.comparison import Example, Query
 
-_KEPT_S = 600.0  # after the end, for the command that has asked for the values
-_UNDER_WAY_S = (
-    12 * 3600.0
-)  # longer than any comparison; another process may do it, and this one never learns of its end
+_KEPT_S = 600.0  # after the job ends, for the command that requested the values
+_UNDER_WAY_S = 12 * 3600.0  # longer than any comparison; if another process runs the job, this one never sees it end
 
 
 @dataclass(slots=True)
 class Values:
-    """`queries`: of the operator's file. `wanted`: the operator has asked for `examples`, one for each finding."""
+    """The sensitive data of one comparison.
+
+    `queries`: the queries from the operator's file.
+    `wanted`: the operator requested `examples`, one for each finding.
+    """
 
     queries: tuple[Query, ...] = ()
     wanted: bool = False
@@ -25,17 +27,17 @@ class Values:
 
 @dataclass(slots=True)
 class Private:
-    """The values by the id of their job."""
+    """An in-memory store for the sensitive data of comparisons, keyed by job ID."""
 
     of_job: dict[str, Values] = field(default_factory=dict)
 
     def begun(self, job_id: str, queries: Sequence[Query], *, wanted: bool) -> None:
-        """Keep the queries for a job. A second request for the same one can add the wish for values."""
+        """Store the queries for a job. A repeated request for the same job can additionally enable examples."""
         self.of_job.setdefault(job_id, Values(tuple(queries))).wanted |= wanted
         asyncio.get_running_loop().call_later(_UNDER_WAY_S, self.of_job.pop, job_id, None)
 
     def ended(self, job_id: str, examples: tuple[Example, ...] | None = None) -> None:
-        """Forget the queries at once, and the examples soon."""
+        """Discard a job's queries immediately, and keep any requested examples for ten minutes."""
         values = self.of_job.pop(job_id, None)
         if values is not None and values.wanted and examples is not None:
             self.of_job[job_id] = Values(examples=examples)

@@ -1,4 +1,4 @@
-"""One comparison from its beginning to its outcome. The cluster is only read."""
+"""Orchestration of one comparison. The cluster itself is never modified."""
 
 from __future__ import annotations
 
@@ -42,16 +42,16 @@ from shardlift.work.comparison.filling import Filling
 from shardlift.work.comparison.objects import SandboxObjects
 
 DEADLINE_S = 600
-"""After so long without a sign of Shardlift, the host deletes the sandbox."""
+"""The host deletes the sandbox after this many seconds without contact from Shardlift."""
 _CAUGHT_MAX, _ALIKE_MAX = 500, 3
-_POLL_S, _REST = 0.1, 4  # for each second that the cluster needs to list its searches, this many pass
+_POLL_S, _REST = 0.1, 4  # the factor is idle seconds per second spent listing the cluster's searches
 _NO_INDEX = "none of its indices was copied"
 _REHEARSE = "The sandbox may be the cause. A check with --rehearse tests the node's real configuration and metadata."
 
 
 @dataclass(slots=True)
 class Run:
-    """`given`: the queries of the operator's file."""
+    """One run of a version comparison. `given` holds the queries from the operator's file."""
 
     order: Comparison
     target: Image
@@ -66,7 +66,7 @@ class Run:
     _accounts: Accounts = field(default_factory=Accounts)
 
     async def outcome(self) -> tuple[Outcome, tuple[Example, ...]]:
-        """Return the outcome, and an example with values for each of its differences."""
+        """Run the comparison, and return its result with an unmasked example for each difference."""
         order, bench = self.order, self.bench
         bench.say("choosing the indices")
         seen = await self.engine.observe(backups=True, abandoned=self.abandoned)
@@ -109,7 +109,7 @@ class Run:
     async def _prepare_requests(
         self, catalogue: choice.Catalogue, copied: Sequence[Copied], caught: Sequence[Query]
     ) -> Asking:
-        """The application's requests come first, in case the time runs out."""
+        """Collect the requests to compare, with the application's own first in case time runs out."""
         asking, objects = Asking(self.bench), await self._read_objects(catalogue)
         for one in copied:
             await asking.make_queries(one.index)
@@ -133,7 +133,7 @@ class Run:
         unknown: set[str] = set()
         for owner in found.aliases.keys() & catalogue.names.keys():
             for alias, definition in found.aliases[owner].items():
-                catalogue.names[alias] |= catalogue.names[owner]  # it lacks the aliases of data streams
+                catalogue.names[alias] |= catalogue.names[owner]  # the catalog lacks the aliases of data streams
                 unknown.update([alias] * (definition is None))
         if unknown:
             self._notes.append(
@@ -147,7 +147,10 @@ class Run:
         return StoredObjects(found)
 
     def _route(self, router: Router, catalogue: choice.Catalogue, caught: Sequence[Query]) -> list[Query]:
-        """Captured searches of system indices, or outside `--indices`, are not the application's."""
+        """Map the application's queries to the copied indices, and record those that cannot be compared.
+
+        Captured searches of system indices, or of indices outside `--indices`, are ignored.
+        """
         selected, routed = catalogue.meant(self.order.patterns), []
         for query in (*self.given, *caught):
             if found := router.route(query):
@@ -197,7 +200,7 @@ class Run:
         return cause
 
     async def _listen(self, starting: asyncio.Task[None]) -> list[Query]:
-        """Return a few searches of each shape that the cluster runs meanwhile."""
+        """Capture live searches from the cluster, keeping a few examples of each query shape."""
         clock, listen_s = self.bench.clock, self.order.listen_s
         end_s, caught = clock.elapsed_s() + (listen_s or 0), defaultdict[str, dict[str, Query]](dict)
 
@@ -208,7 +211,7 @@ class Run:
         count = 0
         while listens() and count < _CAUGHT_MAX:
             begun_s = clock.elapsed_s()
-            with suppress(EngineError):  # the next look may work
+            with suppress(EngineError):  # the next poll may succeed
                 for one in await self.samples.searches():
                     alike = caught[shape_key(one)]
                     if len(alike) < _ALIKE_MAX:
@@ -243,7 +246,7 @@ class Run:
         return [_without_values(closed), *found]
 
     async def _why_lost(self, index: str) -> str:
-        """Return the engine's words, which are about settings and files."""
+        """Return the engine's reason for not opening an index. It mentions only settings and files, not data."""
         copy = {"index": index, "shard": 0, "primary": True}
         reply = await self.bench.do("GET", "/_cluster/allocation/explain", copy)
         details = reply.body.get("unassigned_info", {}).get("details", "") if fine(reply) else ""

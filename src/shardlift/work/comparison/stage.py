@@ -1,4 +1,4 @@
-"""The stage of a job that compares. After a crash it begins anew, because its queries and answers were in memory."""
+"""The job stage that runs a comparison. It starts over after a crash, because queries and results are in memory."""
 
 from __future__ import annotations
 
@@ -22,13 +22,13 @@ from shardlift.work.comparison.private import Values
 from shardlift.work.comparison.run import DEADLINE_S, Run
 from shardlift.work.job_context import JobContext
 
-_SIGNS_OF_LIFE = 10  # within one deadline
+_SIGNS_OF_LIFE = 10  # per sandbox timeout
 
 _log = structlog.get_logger(__name__)
 
 
 async def compare(ctx: JobContext, job: Job) -> None:
-    """Compare, store the outcome, and remove the sandbox. It ends as soon as other work wants the cluster."""
+    """Run the comparison, store its result and remove the sandbox. Stops as soon as other work needs the cluster."""
     assert job.comparison is not None, "each job of this kind has one"
     if job.comparison.outcome is not None:
         return await remove_sandbox(ctx, job)
@@ -49,7 +49,7 @@ async def compare(ctx: JobContext, job: Job) -> None:
     try:
         await tick()
         outcome, examples = await supervised(_outcome(ctx, job, bench), tick)
-    except asyncio.CancelledError:  # the process ends, or has lost the lease
+    except asyncio.CancelledError:  # the process is exiting, or has lost the lease
         if ctx.journal.lease.certain():
             await _remove(ctx, job)
         raise
@@ -78,28 +78,28 @@ async def _outcome(ctx: JobContext, job: Job, bench: Bench) -> tuple[Outcome, tu
             ).outcome()
         except ShardliftError:
             raise
-        except Exception as error:  # noqa: BLE001  (its text can have values, which no log and no job may get)
+        except Exception as error:  # noqa: BLE001  (the message may contain data, so never log or store it)
             frames = traceback.extract_tb(error.__traceback__)[-3:]
             places = ", ".join(f"{Path(one.filename).name}:{one.lineno}" for one in frames)
             raise ShardliftError(f"unexpected {type(error).__name__} at {places}", remedy="please report it") from None
 
 
 async def _keep_alive(bench: Bench) -> None:
-    """Renew the deadline of the sandbox while it starts, restores, or waits for the end of `--listen`."""
-    while True:  # until it is cancelled
+    """Keep renewing the sandbox's deadline while it starts, restores indices, or waits for `--listen` to end."""
+    while True:  # until canceled
         await bench.clock.sleep(DEADLINE_S / _SIGNS_OF_LIFE)
-        with suppress(DriverError):  # there is none yet, or the work itself will notice
+        with suppress(DriverError):  # no sandbox exists yet, or the comparison will notice the error
             await bench.sandbox.ask([], each_s=1)
 
 
 async def remove_sandbox(ctx: JobContext, job: Job) -> None:
-    """Delete all that is left of a comparison that cannot go on."""
+    """Delete the sandbox and the in-memory data of a comparison that cannot continue."""
     ctx.private.ended(job.id)
     await _remove(ctx, job)
 
 
 async def _remove(ctx: JobContext, job: Job) -> None:
-    """The releases on the host stay if a task may need them."""
+    """Delete the sandbox, keeping the downloaded releases on the host if a task may need them."""
     _, newest = await ctx.admission.store.tasks(job.cluster_id, limit=1)
     try:
         await _sandbox(ctx, job).remove(tidy=not any(task.may_go_on for task in newest))
