@@ -1,1 +1,1 @@
-"""Makes the queries of a comparison, and judges the answers. All of it is pure."""
+"""Query generation and response analysis for version comparisons. This package performs no I/O."""

@@ -1,4 +1,4 @@
-"""Counts each request as compared or not, and records the reason."""
+"""Bookkeeping of which requests were compared, and why the others were skipped."""
 
 from __future__ import annotations
 
@@ -18,7 +18,11 @@ _VOLATILE = "it depends on the time or on random values, so only its status and 
 
 @dataclass(slots=True)
 class Accounts:
-    """`if_unused`: why an object did not run, by its label. It is dropped once a compared request uses it."""
+    """The counts of compared and skipped requests.
+
+    `if_unused` maps a stored object's label to the reason why it did not run. The reason is not reported if a compared
+    request uses the object.
+    """
 
     if_unused: dict[str, str] = field(default_factory=dict)
     compared: Counter[Origin] = field(default_factory=Counter)
@@ -71,7 +75,10 @@ class Accounts:
         return [f"Line {some(lines)} matched no document in the sandbox, so only the syntax was tested"] * bool(lines)
 
     def _add_without_baseline(self, case: Case, reason: str) -> None:
-        """Shardlift guesses syntax, and how to call an object. A rejected guess is no gap in the comparison."""
+        """Record a query that has no usable result on the current version.
+
+        Generated queries guess at syntax and at how to call a stored object, so a rejected guess is not counted.
+        """
         query, rejected = case.query, any(run.known and run.error for run in case.old.runs)
         guessed = query.origin is Origin.MADE and (not query.objects or query.objects[0] in self.if_unused)
         if not (rejected and guessed):

@@ -1,4 +1,4 @@
-"""The requests for a query, and what counts of their answers."""
+"""Conversion of queries to HTTP requests, and of responses to comparable results."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ from urllib.parse import quote, urlencode
 from shardlift.model.comparison import Query, Reply, Request
 from shardlift.planning.restoring.dependencies import flatten
 
-_HITS_MAX, _PART_MAX = 1000, 200_000  # that an answer keeps: hits, and characters of a part
+_HITS_MAX, _PART_MAX = 1000, 200_000  # limits per result: number of hits, and characters per part
 WHOLE_HITS = 10
-"""Of so many hits, the content counts. Of the others, only place and score do."""
-# They differ between versions, and no client depends on them; or they repeat what the scores say.
+"""The number of top hits whose content is compared. For the rest, only position and score are compared."""
+# These keys either duplicate the scores, or differ between versions without affecting any client.
 _NOISE = frozenset({"_type", "doc_count_error_upper_bound", "max_score", "_score", "score", "_ignored"})
 _OF_PLACE = frozenset({"_index", "_id", "sort", "_shard", "_node", "_explanation"})
 # The sandbox has little memory, no network, and a mostly read-only file system.
@@ -36,7 +36,11 @@ _DECIDE_MATCHES = ("query", "min_score", "runtime_mappings")
 
 @dataclass(frozen=True, slots=True)
 class Hit:
-    """`id`: index and id. `content`: the rest of it, such as `highlight`, with a digest for `_source`."""
+    """A normalized search hit.
+
+    `id` combines the index name and the document ID. `content` holds the remaining keys, such as `highlight`, with
+    `_source` replaced by a digest.
+    """
 
     id: str
     score: float | None
@@ -46,10 +50,13 @@ class Hit:
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """`known` is false if the sandbox could not answer, or not in time. `error`: the engine's words for a failure.
+    """The comparable parts of a response.
 
-    `total` is a lower bound unless `exact`. `parts`: aggregations, suggestions and tokens. `documents`: for
-    each input of an ingest pipeline, the flat fields of its output, or the error.
+    `known`: False if the sandbox itself failed or timed out.
+    `error`: the engine's error message.
+    `total`: the hit count, which is a lower bound unless `exact` is set.
+    `parts`: aggregations, suggestions and tokens.
+    `documents`: for each input of an ingest pipeline, the flattened output fields or the error.
     """
 
     known: bool = True
@@ -81,10 +88,10 @@ def path_of(query: Query, **more: str) -> str:
 
 
 def request_of(query: Query, *, may_write: bool = False) -> Request:
-    """Return the request. Searches use GET, because a version without types would store a POST to `_doc/_search`.
+    """Build the HTTP request for a query.
 
-    Without `may_write`, the engine reads a document, and then refuses it because it has it already. That changes no
-    segment.
+    Searches use GET, because a version without mapping types would store a POST to `_doc/_search` as a document.
+    Without `may_write`, the engine parses a document and then rejects it as a duplicate, so no segment changes.
     """
     if query.creates_index:
         return Request("PUT", path_of(query))
@@ -95,13 +102,16 @@ def request_of(query: Query, *, may_write: bool = False) -> Request:
 
 
 def without_documents(query: Query) -> Query:
-    """Return the search with a smaller answer."""
+    """Return a copy of the search with `_source` disabled, to reduce the response size."""
     params = {key: one for key, one in query.params.items() if not key.startswith("_source")}
     return replace(query, body={**query.body, "_source": False}, params=params)
 
 
 def of_matches(query: Query, answer: Answer) -> Query | None:
-    """Return a query that sums up all matches of this one. None if the answer has them all, or if nothing can."""
+    """Build a query that aggregates over all documents that `query` matches.
+
+    Return None if the result already contains every hit, or if the matches cannot be aggregated.
+    """
     body, params = query.body, {key: one for key, one in query.params.items() if key not in {"size", "from", "sort"}}
     limited = "terminate_after" in body or "terminate_after" in params or "knn" in body
     if not answer.good or answer.has_all_hits or query.volatile or limited or query.endpoint != ("_search",):
@@ -115,14 +125,14 @@ def of_matches(query: Query, answer: Answer) -> Query | None:
 
 
 def matches_in(answer: Answer) -> tuple[int, float] | None:
-    """Return the number of matches, and the sum of their sequence numbers, from the answer to `of_matches`."""
+    """Extract the match count and the sum of sequence numbers from the result of a query built by `of_matches`."""
     found = next(iter(answer.parts.get("aggregations", {}).values()), None) if answer.good else None
     numbers = next((one for one in (found or {}).values() if isinstance(one, dict)), None)
     return None if numbers is None else (numbers["count"], numbers["sum"])
 
 
 def answer_of(query: Query, reply: Reply) -> Answer:
-    """Return what counts of the reply."""
+    """Extract the comparable parts of a response."""
     body, warnings = reply.body, frozenset(reply.warnings)
     if not reply.status or not isinstance(body, dict) or body.get("timed_out"):
         return Answer(known=False, too_large=reply.too_large)
@@ -152,7 +162,7 @@ def _is_sandbox_failure(response: Mapping[str, Any] | None) -> bool:
 
 
 def _simulation(reply: Reply) -> Answer:
-    """The response has null for a dropped document."""
+    """Parse the response of an ingest pipeline simulation, in which a dropped document is null."""
     results = [one or {} for one in reply.body.get("docs", ())]
     documents = tuple(reason_of(one["error"]) if "error" in one else _output(one.get("doc", {})) for one in results)
     errors = [one for one in documents if isinstance(one, str)]
@@ -162,7 +172,10 @@ def _simulation(reply: Reply) -> Answer:
 
 
 def _output(document: Mapping[str, Any]) -> dict[str, Any]:
-    """A field with the rounded ingest time gets the exact one, so that it varies between runs and counts as noise."""
+    """Flatten a document that an ingest pipeline produced.
+
+    A rounded ingest timestamp is replaced with the exact one, so that it varies between runs and is ignored as noise.
+    """
     now = document.get("_ingest", {}).get("timestamp")
     fields = flatten(document.get("_source", {}))
     output = {key: now if now and now[:16] in str(one).replace(" ", "T") else one for key, one in fields}
@@ -170,16 +183,16 @@ def _output(document: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def sharing(answer: Answer, earlier: Answer) -> Answer:
-    """Return the answer with the parts of an earlier one that are equal, so that they need memory only once."""
+    """Return a copy of the result that shares equal hits and parts with an earlier one, to save memory."""
     hits = earlier.hits if earlier.hits == answer.hits else answer.hits
     return replace(answer, hits=hits, parts=earlier.parts if earlier.parts == answer.parts else answer.parts)
 
 
 def reason_of(error: Any) -> str:
-    """Return the engine's words for an error: its root cause, and the innermost one if that says more.
+    """Format an engine error as its root cause, followed by the innermost cause if that adds information.
 
-    The cause of a script's error can be any value that the script has read, so it is left out unless it is
-    about the code.
+    The cause of a script error can contain any value that the script read, so it is omitted unless it refers to the
+    code.
     """
     if not isinstance(error, dict):
         return str(error or "")
@@ -209,7 +222,7 @@ def _plain(value: Any) -> Any:
 
 
 def _bounded(part: Any) -> Any:
-    """Return a very large part with only the first items of its long lists."""
+    """Truncate the long lists in a response part if the part exceeds the size limit."""
     return part if len(json.dumps(part)) <= _PART_MAX else _shortened(part)
 
 

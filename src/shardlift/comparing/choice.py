@@ -1,4 +1,4 @@
-"""Which indices a comparison copies, with which settings, and whether a host has room for that."""
+"""Selection of the indices and settings to copy for a comparison, and the host capacity that they need."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ from shardlift.text.readable import size
 
 MIB = 1 << 20
 SAMPLE_BYTES, SAMPLE_DOCUMENTS = 64 * MIB, 20_000
-"""The most of one index that a sample has."""
+"""The maximum size of the sample taken from one index."""
 INDICES_MAX, _SHARDS_MAX, _DATA_MAX = 40, 200, 5 << 30
-_PACKAGE_BYTES = 3 << 30  # a vendor's package, and its files
+_PACKAGE_BYTES = 3 << 30  # the vendor's package plus its extracted files
 _HEAP_MIN_MIB, _HEAP_MAX_MIB, _MEMORY_PER_HEAP = 512, 1024, 3
-_KEPT_FREE = 0.02  # of the disk; beside the node's data, it is on top of what the low watermark keeps free
+_KEPT_FREE = 0.02  # fraction of the disk; on the node's data disk, this is added to the low watermark's reserve
 _NAMES_MAX = 100
 _STREAM = re.compile(r"\.ds-(.{1,255}?)(?:-\d{4}\.\d\d\.\d\d)?-\d{6}")
 _PLUGIN_LOGS = ("security-auditlog-", "top_queries-")
@@ -41,7 +41,7 @@ _OF_SAMPLE = (
     "index.query.", "index.knn", "index.highlight.", "index.analyze.", "index.percolator.", "index.routing_path",
     "index.time_series.",
 )  # fmt: skip
-# A merge between the two starts would change scores, and the order of equal hits.
+# A merge between the runs of the two versions would change scores and the order of tied hits.
 AT_REST: Mapping[str, object] = {
     "index.number_of_replicas": 0,
     "index.auto_expand_replicas": "false",
@@ -57,23 +57,23 @@ NOT_RESTORED = (
 
 
 def heap_mib(room: Room) -> int:
-    """Return the heap of the sandbox. Its whole memory is at most half of what the host has free, if it can."""
+    """Return the sandbox's heap size in MiB. If possible, the sandbox uses at most half of the host's free memory."""
     return max(_HEAP_MIN_MIB, min(_HEAP_MAX_MIB, room.memory_bytes // MIB // (2 * _MEMORY_PER_HEAP)))
 
 
 def kept_free(room: Room, settings: ClusterSettings) -> int:
-    """Return the bytes that a sandbox must leave. The node's disk stays below its low watermark."""
+    """Return the bytes that a sandbox must leave free, so that the node's disk stays below its low watermark."""
     low = (free_at_low(settings, room.disk_bytes) or room.disk_bytes // 5) if room.beside_data else 0
     return low + int(room.disk_bytes * _KEPT_FREE)
 
 
 def disk_for_data(room: Room, settings: ClusterSettings) -> int:
-    """Return the bytes that the copies may take."""
+    """Return the disk space available for index copies, in bytes."""
     return room.free_bytes - kept_free(room, settings) - _PACKAGE_BYTES
 
 
 def lack_of(room: Room, settings: ClusterSettings) -> str:
-    """Return why the host has no room for a sandbox, empty if it has."""
+    """Return why the host cannot fit a sandbox, or an empty string if it can."""
     if room.problem:
         return room.problem
     if room.memory_bytes < (needed := _HEAP_MIN_MIB * _MEMORY_PER_HEAP * MIB):
@@ -87,7 +87,10 @@ def lack_of(room: Room, settings: ClusterSettings) -> str:
 
 
 def private(index: IndexSeen) -> bool:
-    """Whether the engine or a plugin keeps its data there. OpenSearch marks few of them, but all begin with a dot."""
+    """Return whether the index holds internal data of the engine or a plugin.
+
+    OpenSearch marks few of these as system indices, but all their names start with a dot.
+    """
     return is_system(index) or _own_name(index.name).startswith(".")
 
 
@@ -97,14 +100,17 @@ def shape_settings(index: Described) -> dict[str, Any]:
 
 
 def _own_name(index: str) -> str:
-    """Return the name of the index's data stream, or else its own."""
+    """Return the data stream name for a backing index, or the index name otherwise."""
     found = _STREAM.fullmatch(index)
     return found[1] if found else index
 
 
 @dataclass(slots=True)
 class Catalogue:
-    """The indices of a cluster that a comparison may copy. `shapes`: equal for indices that answer alike."""
+    """The indices that a comparison may copy.
+
+    `shapes` maps each index to a digest that is equal for indices that handle queries the same way.
+    """
 
     shapes: dict[str, str] = field(default_factory=dict)
     names: dict[str, set[str]] = field(default_factory=lambda: defaultdict(set))
@@ -117,7 +123,7 @@ class Catalogue:
             self.names[name].add(index.name)
 
     def meant(self, patterns: Sequence[str]) -> set[str]:
-        """Return the indices that these names of indices, aliases and data streams mean. No name means all."""
+        """Resolve index, alias and data stream patterns to index names. An empty list matches all indices."""
         found: set[str] = set()
         for pattern in patterns or ("*",):
             plain = "*" if pattern == "_all" else pattern.removeprefix("-")
@@ -130,7 +136,7 @@ class Catalogue:
         return {index for names in {one.indices for one in queries if one.indices} for index in self.meant(names)}
 
     def stand_ins(self, patterns: Sequence[str], copied: Collection[str]) -> tuple[str, ...]:
-        """Return the copied indices that a query of these names gets: its own, or else others of the same shape."""
+        """Resolve patterns to copied indices. An index that was not copied is replaced by one of the same shape."""
         meant = self.meant(patterns)
         own = meant.intersection(copied)
         lacking = {self.shapes[one] for one in meant} - {self.shapes[one] for one in own}
@@ -140,7 +146,11 @@ class Catalogue:
 
 @dataclass(frozen=True, slots=True)
 class Choice:
-    """`whole`: they fit into the budget as a snapshot has them. `left_out`: why, by index."""
+    """The indices selected for a comparison.
+
+    `whole`: the indices that fit the budget when fully restored from a snapshot.
+    `left_out`: the reason for each omitted index.
+    """
 
     indices: tuple[str, ...]
     whole: frozenset[str]
@@ -150,7 +160,10 @@ class Choice:
 def choose(
     seen: Observation, catalogue: Catalogue, patterns: Sequence[str], asked: Collection[str], disk_bytes: int
 ) -> Choice:
-    """Choose one index of each shape, or all of `patterns`. `asked`: those that the operator's queries name."""
+    """Select all indices that match `patterns`, or by default one index of each shape.
+
+    Indices in `asked`, which the operator's queries refer to, are preferred.
+    """
     sizes = defaultdict[str, int](int)
     for copy in seen.shards:
         sizes[copy.index] += (copy.size_bytes or 0) * copy.primary
@@ -159,7 +172,7 @@ def choose(
     groups = defaultdict[str, list[str]](list)
     for name in sorted(meant, reverse=True):
         groups[name if patterns else catalogue.shapes[name]].append(name)
-    room = disk_bytes // 2 if patterns else min(disk_bytes // 2, _DATA_MAX)  # the engines write beside it
+    room = disk_bytes // 2 if patterns else min(disk_bytes // 2, _DATA_MAX)  # the engines need space to write too
     share = room // max(1, min(len(groups), INDICES_MAX))
 
     def fitness(name: str) -> tuple[bool, bool, int]:
@@ -186,7 +199,7 @@ def choose(
 
 
 def unusable(index: IndexSeen, patterns: Sequence[str] = ()) -> str:
-    """Return why the index is not copied, empty if it may be. `patterns`: those of `--indices`."""
+    """Return why the index must not be copied, or an empty string. `patterns` is the value of `--indices`."""
     if private(index):
         return "system indices are never copied"
     if index.name.startswith(_PLUGIN_LOGS) and not any(one != "*" and fits(index.name, one) for one in patterns):
@@ -197,7 +210,10 @@ def unusable(index: IndexSeen, patterns: Sequence[str] = ()) -> str:
 
 
 def _varied(names: Iterable[str]) -> list[str]:
-    """Return the newest name of each series, such as `logs-*`, then the next ones. Daily indices have many shapes."""
+    """Interleave the index series, such as `logs-*`, newest index first.
+
+    Daily indices have many shapes, so one series could otherwise use up the budget.
+    """
     series = defaultdict[str, list[str]](list)
     for name in sorted(names, reverse=True):
         series[re.split(r"\d", name, maxsplit=1)[0]].append(name)
@@ -205,7 +221,7 @@ def _varied(names: Iterable[str]) -> list[str]:
 
 
 def sample_index(index: Described) -> dict[str, Any]:
-    """Return the body that creates the index for a sample. It has two shards if the real one has several."""
+    """Build the create-index request body for a sample. The sample has two shards if the original has several."""
     settings = {key: value for key, value in index.settings.items() if key.startswith(_OF_SAMPLE)}
     shards = min(int(index.settings.get("index.number_of_shards", 1)), 2)
     mappings = {key: value for key, value in index.mappings.items() if key != "_data_stream_timestamp"}
@@ -213,7 +229,7 @@ def sample_index(index: Described) -> dict[str, Any]:
 
 
 def omitted(reasons: Iterable[tuple[Any, str]]) -> tuple[Omitted, ...]:
-    """Group names or line numbers by their reason. Line 0 is only counted."""
+    """Group names or line numbers by the reason for their omission. Line 0 is counted but not listed."""
     groups = defaultdict[str, list[Any]](list)
     for name, reason in sorted(reasons):
         groups[str(reason)].append(name)

@@ -1,4 +1,4 @@
-"""The fields of a mapping, and the values that documents have there."""
+"""The fields of an index mapping, and their values in documents."""
 
 from __future__ import annotations
 
@@ -8,14 +8,18 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-_ALIKE_MAX, _FIELDS_MAX = 2, 60  # of one index; more fields of one kind find nothing new
+_ALIKE_MAX, _FIELDS_MAX = 2, 60  # per index; more fields of the same kind reveal no new differences
 _INDEX_TIME_ONLY = frozenset({"fields", "copy_to", "meta", "ignore_above"})
 _CONTAINERS = frozenset({"object", "nested", "alias", "passthrough"})
 
 
 @dataclass(frozen=True, slots=True)
 class Field:
-    """`source`: where documents have its values, which differs for a multi-field. `nested`: the path that it needs."""
+    """A mapped field.
+
+    `source` is the path of its values in documents, which differs from `path` for a multi-field. `nested` is the path
+    of the enclosing nested object.
+    """
 
     path: str
     source: str
@@ -28,22 +32,22 @@ class Field:
 
     @property
     def kind(self) -> str:
-        """Equal for fields that handle a query in the same way."""
+        """A key that is equal for fields that handle queries the same way."""
         own = {key: value for key, value in self.mapping.items() if key not in _INDEX_TIME_ONLY}
         return json.dumps([own, bool(self.nested)], sort_keys=True)
 
     def values(self, sources: Iterable[Mapping[str, Any]]) -> list[Any]:
-        """Return its values in these documents, without those that mean that it has none."""
+        """Return the field's non-empty values in the given documents."""
         return [one for source in sources for one in _at(source, self.source) if one not in (None, "", {})]
 
 
 def fields_of(mappings: Mapping[str, Any]) -> list[Field]:
-    """Return all fields that have values of their own."""
+    """Return all fields of a mapping except containers and aliases."""
     return list(_fields(mappings, "", ""))
 
 
 def names_of(mappings: Mapping[str, Any]) -> set[str]:
-    """Return all words of a mapping that are no data: paths, the objects above them, types, formats and analyzers."""
+    """Return the identifiers in a mapping: field paths, their parent objects, types, formats and analyzers."""
     names: set[str] = set()
     for one in fields_of(mappings):
         parts = one.path.split(".")
@@ -53,7 +57,7 @@ def names_of(mappings: Mapping[str, Any]) -> set[str]:
 
 
 def typical(fields: Iterable[Field], sources: list[Mapping[str, Any]]) -> list[Field]:
-    """Return a few fields of each kind, those with values first. Fields of one kind have the same parameters."""
+    """Select a few fields for each distinct set of mapping parameters, preferring fields that have values."""
     seen, ranked = Counter[str](), []
     for one in sorted(fields, key=lambda field: not field.values(sources)):
         seen[kind := one.kind] += 1
@@ -74,7 +78,7 @@ def _fields(node: Mapping[str, Any], prefix: str, nested: str) -> Iterator[Field
 
 
 def _at(value: Any, path: str) -> Iterator[Any]:
-    """Yield the values at a path. Documents may have lists at each level, and names with dots."""
+    """Yield the values at a dotted path. Documents may contain lists at any level, and keys with dots."""
     if isinstance(value, list):
         for one in value:
             yield from _at(one, path)

@@ -1,4 +1,4 @@
-"""From the differences of single queries to findings: one for each cause, with an example and what to do."""
+"""Grouping of query differences into findings: one per cause, each with an example and a remedy."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from shardlift.model.comparison import Change, Difference, Example, Query, Sourc
 from shardlift.text.readable import some
 
 _NAMES_MAX, _LINES_MAX, _REQUEST_MAX = 20, 1000, 2000
-_COMMON_MIN = 3  # so many queries make a factor of scores a common one
+_COMMON_MIN = 3  # the number of queries that must share a score factor for it to be reported
 _COMPLEMENT = re.compile(r'"(?:regexp|include|exclude)": [^}]{0,200}~|/[^/"]{0,200}~[^/"]{1,200}/')
 _NAMED = re.compile(r"\[(\w{1,40})\]")
 _MONTH_NAME = re.compile(r"failed to parse date field .{1,100} with format \[[^\]]{0,60}(?:MMM|E)")
@@ -42,7 +42,10 @@ _FRAME = frozenset({"query", "size", "from", "aggs", "aggregations", "field", "v
 
 @dataclass(frozen=True, slots=True)
 class _Cause:
-    """Queries with the same `key` are one finding. Without a `title` and a `remedy`, it has those of its change."""
+    """The cause of a difference. Queries with the same `key` form one finding.
+
+    An empty `title` or `remedy` falls back to the default for the type of change.
+    """
 
     key: tuple[object, ...]
     title: str = ""
@@ -50,7 +53,7 @@ class _Cause:
 
 
 def findings(seen: Iterable[tuple[Query, Seen]], names: Collection[str]) -> list[tuple[Difference, Example]]:
-    """Return one finding for each cause. Those of the application come first, and among them the worst."""
+    """Return one finding per cause. Those that affect the application come first, sorted by severity."""
     pairs = sorted(seen, key=lambda pair: (list(Source).index(pair[0].source), pair[1].change.rank))
     scoring = _of_scores([(query, one) for query, one in pairs if one.scoring])
     causes = [(scoring if one.scoring else _cause(query, one, names), query, one) for query, one in pairs]
@@ -58,7 +61,7 @@ def findings(seen: Iterable[tuple[Query, Seen]], names: Collection[str]) -> list
     groups: dict[tuple[object, ...], tuple[_Cause, list[tuple[Query, Seen]]]] = {}
     for cause, query, one in causes:
         groups.setdefault(same.get(cause.key, cause.key), (cause, []))[1].append((query, one))
-    # Two warnings that the same queries get, such as those for `from` and `to`, have one cause.
+    # Warnings that affect the same queries, such as those for `from` and `to`, share one cause.
     distinct = {(group[0][1].change, *(id(query) for query, _ in group)): key for key, (_, group) in groups.items()}
     found = [_finding(*groups[key], names) for key in distinct.values()]
     return sorted(found, key=lambda x: (not x[0].affects_application, not x[0].alters_results, x[0].change.rank))
@@ -78,9 +81,10 @@ def _cause(query: Query, seen: Seen, names: Collection[str]) -> _Cause:
 
 
 def _refused_words(query: Query, seen: Seen, names: Collection[str]) -> tuple[str, ...]:
-    """Return the label of a made query that fails, and its words that the engine names. Empty if it names none.
+    """Return a grouping key for a failed generated query: its label and the keywords that the error mentions.
 
-    An engine refuses one word in several ways, such as for one shard and for many.
+    The key is empty if the error mentions none. The engine rejects one keyword with different messages, for example for
+    one shard and for several.
     """
     if seen.change is not Change.FAILS or not query.label or query.objects:
         return ()
@@ -89,7 +93,10 @@ def _refused_words(query: Query, seen: Seen, names: Collection[str]) -> tuple[st
 
 
 def _of_scores(group: Sequence[tuple[Query, Seen]]) -> _Cause:
-    """Report only what was seen: the order of equal scores in the sandbox proves nothing about the cluster."""
+    """Summarize all score differences as a single cause.
+
+    Only observations are reported, because the order of tied scores in the sandbox proves nothing about the cluster.
+    """
     factors = Counter(one.kind for _, one in group if one.change is Change.SCORES and one.kind)
     parts = ["Some queries now give every hit a score of 1."] * bool(factors.pop("constant", 0))
     common = [factor for factor, queries in factors.most_common(1) if queries >= _COMMON_MIN]
@@ -104,7 +111,7 @@ def _of_scores(group: Sequence[tuple[Query, Seen]]) -> _Cause:
 
 
 def _of_matches(text: str) -> _Cause | None:
-    """Return the cause if the query has something that is known to change its matches."""
+    """Return a cause if the query uses a feature that is known to change which documents match."""
     if '"min_score"' in text:
         remedy = "The score scale has changed. Retune or remove min_score."
         return _Cause(("min_score",), "Searches with min_score match different documents", remedy)
@@ -118,7 +125,7 @@ def _of_matches(text: str) -> _Cause | None:
 
 
 def _subject(query: Query, names: Collection[str]) -> str:
-    """Return what the query is, in a few words without values."""
+    """Return a short description of the query that contains none of its values."""
     if query.label:
         return query.label
     if query.simulates:
@@ -146,7 +153,7 @@ def _finding(cause: _Cause, group: Sequence[tuple[Query, Seen]], names: Collecti
         words, remedy = _PIPELINE_FAILURE if query.simulates else _TEMPLATE_FAILURE
     labels = (one.label for one, _ in group if one.source is Source.GENERATED and not query.objects)
     subject = next(labels, "") or _subject(query, names)
-    named = subject.split()[0] not in {"a", "an", "the"}  # a word of the query language keeps its spelling
+    named = subject.split()[0] not in {"a", "an", "the"}  # query DSL keywords are not capitalized
     located = [pair for pair in group if pair[0].source is not Source.GENERATED] or group
     difference = Difference(
         min((one.change for _, one in group), key=lambda change: change.rank),

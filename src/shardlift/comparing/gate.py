@@ -14,7 +14,7 @@ _SELECTORS = ("application", *map(str, Source), "scores", "warnings")
 
 
 def parse_selectors(words: Iterable[str], field: str = "fail_on") -> tuple[str, ...]:
-    """Raises UsageError for an unknown word."""
+    """Validate and deduplicate finding type selectors. Raise UsageError for an unknown one."""
     selectors = tuple(dict.fromkeys(map(spelled, words)))
     for one in selectors:
         if one not in _SELECTORS:
@@ -24,7 +24,7 @@ def parse_selectors(words: Iterable[str], field: str = "fail_on") -> tuple[str, 
 
 
 def gate_failures(selectors: Collection[str], outcome: Outcome) -> list[str]:
-    """Return why the gate fails. Without a source among the selectors, it covers the application."""
+    """Return the reasons why the comparison fails. If no source is selected, check the application's requests."""
     sources = {one for one in Source if one in selectors}
     total = outcome.total(sources | APPLICATION if "application" in selectors or not sources else sources)
     counts = {

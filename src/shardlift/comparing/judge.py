@@ -1,4 +1,7 @@
-"""How the answers of two versions to one query differ. What also differs between two runs of the old one is noise."""
+"""Detection of differences between two versions' responses to the same query.
+
+Anything that also differs between two runs on the old version is ignored as noise.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +17,7 @@ from shardlift.comparing.privacy import describe
 from shardlift.model.comparison import Change, Query
 from shardlift.text.readable import counted
 
-_ROUNDING = 1e-5  # scores have 32 bits, and sums depend on their order
+_ROUNDING = 1e-5  # scores are 32-bit floats, and a sum depends on the order of addition
 _SCORE_SHARE, _ESTIMATE_SHARE = 0.02, 0.1
 _ESTIMATES = ("percentiles", "percentile_ranks", "cardinality", "median_absolute_deviation", "boxplot")
 _SLOWER_FACTOR, _SLOWER_MS = 10, 250
@@ -27,7 +30,7 @@ _MISSING = object()
 
 @dataclass(slots=True)
 class Answers:
-    """All that one version has answered to a query. `matches`: as `matches_in` returns them."""
+    """The results of all runs of a query on one version. `matches` is the return value of `matches_in`."""
 
     runs: list[Answer] = field(default_factory=list)
     matches: tuple[int, float] | None = None
@@ -39,10 +42,13 @@ class Answers:
 
 @dataclass(frozen=True, slots=True)
 class Seen:
-    """One difference of one query. `old`, `new`: without values. `values`: the same with them, if they add anything.
+    """A single difference between the results of a query on two versions.
 
-    `said`: the words of the new engine, with values. `kind`: tells different causes of one change apart. `reordered`:
-    the hits have other positions, perhaps only among equal scores.
+    `old`, `new`: descriptions that contain no user data.
+    `values`: the same with user data, if that adds information.
+    `said`: the new engine's unmasked message.
+    `kind`: distinguishes different causes of the same change.
+    `reordered`: whether hits changed position, possibly only among tied scores.
     """
 
     change: Change
@@ -69,14 +75,14 @@ class Case:
 
 
 def comparable(old: Answers) -> bool:
-    """Return whether the old version has answered well each time."""
+    """Return whether the query ran on the old version and succeeded every time."""
     return bool(old.runs) and all(one.good for one in old.runs)
 
 
 def judged(query: Query, old: Answers, new: Answers) -> list[Seen]:
-    """Return the worst difference in results, the worst in scores, and each new warning.
+    """Return the most severe result difference, the most severe score difference, and each new warning.
 
-    The old responses must be `comparable`.
+    The old results must satisfy `comparable`.
     """
     first, known = old.runs[0], [one for one in new.runs if one.known]
     noise = {seen.change for again in old.runs[1:] for seen in _differences(query, first, again)}
@@ -97,7 +103,7 @@ def judged(query: Query, old: Answers, new: Answers) -> list[Seen]:
 
 
 def _other_documents(old: Sequence[Answer], new: Answer) -> Iterator[Seen]:
-    """Compare the output of an ingest pipeline. A field that varies between the old runs, such as a time, is noise."""
+    """Compare the output of an ingest pipeline, ignoring fields that vary between the old runs, such as timestamps."""
     rows = zip(old[0].documents, old[-1].documents, new.documents, strict=False)
     usable = [(first, again, one) for first, again, one in rows if isinstance(first, dict) and isinstance(again, dict)]
     if errors := [one for _, _, one in usable if isinstance(one, str)]:
@@ -119,7 +125,10 @@ def _other_value(change: Change, name: str, before: Any, after: Any, kind: str =
 
 
 def slower(old: Answers, new: Answers, usual_factor: float) -> Seen | None:
-    """Return it if even the best run is much slower. `usual_factor`: of most queries; it shows a busy host."""
+    """Return a difference if even the fastest run on the new version is much slower.
+
+    `usual_factor` is the slowdown of most queries. It raises the threshold on a busy host.
+    """
     before, after = old.least_ms, new.least_ms
     if before is not None and new.runs and not any(one.known or one.error or one.too_large for one in new.runs):
         return Seen(Change.SLOWER, f"{before:,} ms", "timed out in the sandbox")
@@ -185,7 +194,7 @@ def _ranking(query: Query, old: Sequence[Hit], new: Sequence[Hit]) -> Iterator[S
         values = _json([one.sort for one in old[:_SHOWN]]), _json([one.sort for one in new[:_SHOWN]])
         yield Seen(Change.FORMAT, "sort values", "others", values, kind="sort")
     scores = {one.id: one.score for one in new}
-    if scores.keys().isdisjoint(one.id for one in old):  # such as equal hits of another shard
+    if scores.keys().isdisjoint(one.id for one in old):  # for example, tied hits from a different shard
         scores = {old[0].id: new[0].score}
     pairs = [(one.score, after) for one in old if one.score and (after := scores.get(one.id))]
     factors = [after / before for before, after in pairs]
@@ -200,7 +209,10 @@ def _ranking(query: Query, old: Sequence[Hit], new: Sequence[Hit]) -> Iterator[S
 
 
 def _same_order(old: Sequence[Hit], new: Sequence[Hit], *, skips: bool) -> bool:
-    """Return whether only hits that were equal have changed places. Those at an end of the page can have any twin."""
+    """Return whether the hits are in the same order, apart from ties.
+
+    A hit at a page boundary may be replaced by a tied hit from outside the page.
+    """
     ranks = [0]
     for before, hit in pairwise(old):
         ranks.append(ranks[-1] + any(_changed(before.sort or before.score, hit.sort or hit.score, "", 0)))
@@ -218,7 +230,7 @@ def _other_part(query: Query, name: str, old: Any, new: Any) -> Iterator[Seen]:
         return
     estimated = any(f'"{one}"' in json.dumps(query.body) for one in _ESTIMATES)
     for key, before, after in _changed(old, new, name, _ESTIMATE_SHARE * estimated):
-        place = f"{name}, {key}" if key in _RESULT_KEYS else name  # other keys can be values
+        place = f"{name}, {key}" if key in _RESULT_KEYS else name  # other keys may contain user data
         if key.endswith("_as_string") or after is _MISSING:
             yield _other_value(Change.FORMAT, place, before, after, name if after is _MISSING else "text")
         elif isinstance(before, list | dict) and isinstance(after, list | dict):
@@ -236,7 +248,10 @@ def _tokens(part: Any) -> list[tuple[str, int]]:
 
 
 def _changed(old: Any, new: Any, key: str, share: float) -> Iterator[tuple[str, Any, Any]]:
-    """Yield key and both values of each difference in JSON. A new key is none. `share`: how much estimates may vary."""
+    """Yield the key and both values for each difference between two JSON values, ignoring added keys.
+
+    `share` is the relative tolerance for approximate values.
+    """
     if isinstance(old, Mapping) and isinstance(new, Mapping) and (key != "buckets" or old.keys() == new.keys()):
         spread = max((abs(one) for one in old.values() if isinstance(one, float)), default=0)
         for name, inner in old.items():

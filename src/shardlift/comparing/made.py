@@ -1,7 +1,7 @@
-"""Queries from the mappings and the real values of an index: for each type of field, what people use on it.
+"""Generation of typical queries for each field type, from the mappings and real values of an index.
 
-They include spellings that are deprecated, because applications outlive the manuals from which they were written. A
-query that the present version refuses is not compared.
+Deprecated syntax is included, because older applications still use it. A query that the current version rejects is not
+compared.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ MATCH = "match"
 _ANALYZER = "index.analysis.analyzer."
 _WRITTEN_MAX, _TEXTS_MAX, _PLACES_MAX, _NEIGHBOURS = 10, 5, 2, 5
 _TERM_MAX, _TEXT_MAX = 100, 1000  # characters
-_DISTINCT_FOR_PERCENTILES = 30  # with fewer values, an estimate jumps between them
+_DISTINCT_FOR_PERCENTILES = 30  # with fewer distinct values, a percentile estimate jumps between them
 _SHARE_OF_SCORE = 0.75
 _WORD = re.compile(r"[^\W_]{2,40}")
 _RESERVED = re.compile(r"\W")
@@ -36,7 +36,10 @@ _WITHOUT_VALUES = "The quick brown Fox's 2 e-mails"
 
 
 class Coverage:
-    """Generated queries test the engine, so each runs on only a few fields of one kind in the whole comparison."""
+    """A limit on how many fields of the same kind each generated query runs on, across the whole comparison.
+
+    Generated queries test the engine, so a few fields are enough.
+    """
 
     def __init__(self) -> None:
         self._places = defaultdict[tuple[object, ...], set[tuple[str, str]]](set)
@@ -49,7 +52,7 @@ class Coverage:
 
 
 def made_for(index: Described, hits: Hits, coverage: Coverage) -> list[Query]:
-    """Return the queries for an index. `hits`: documents, as a search has them."""
+    """Generate the queries for an index. `hits` are sample documents in search hit format."""
     sources = [hit["_source"] for hit in hits if "_source" in hit]
     fields = typical(fields_of(index.mappings), sources)
     settings = json.dumps(shape_settings(index), sort_keys=True)
@@ -64,7 +67,7 @@ def made_for(index: Described, hits: Hits, coverage: Coverage) -> list[Query]:
         values = one.values(sources)
         by_type = _BY_TYPE[one.type](one.path, values) if one.type in _BY_TYPE else ()
         made = [*by_type, *_of_special_field(one, values, sources)]
-        # Whether a field exists depends on its data, such as a text without tokens.
+        # Run `exists` on every field, because its result depends on the data, such as text without tokens.
         for label, plain in [("exists", _where({"exists": {"field": one.path}})), *made]:
             each = query(label, body, one.path) if (body := _inside(one.nested, plain)) else None
             if each and (label == "exists" or coverage.admits(each, settings, one.kind, bool(values))):
@@ -77,7 +80,7 @@ def analyzers_of(index: Described) -> list[str]:
 
 
 def with_min_score(query: Query, scores: Sequence[float]) -> Query | None:
-    """Return a `MATCH` with a limit that people would choose after a look at these scores. None for other queries."""
+    """Add a realistic `min_score` to a match query, based on its observed scores. Return None for other queries."""
     if query.label != MATCH or not scores:
         return None
     limit = float(f"{min(scores) * _SHARE_OF_SCORE:.3g}")
@@ -93,7 +96,7 @@ def _aggregated(aggregation: Body, **more: Any) -> Body:
 
 
 def _inside(nested: str, body: Body) -> Body | None:
-    """Return the body for a field below this nested path. None if it would need more than a `nested` around it."""
+    """Wrap a search body for a field under a nested path. Return None if a `nested` wrapper is not enough."""
     if not nested:
         return body
     if body.keys() == {"query"}:
@@ -104,13 +107,13 @@ def _inside(nested: str, body: Body) -> Body | None:
 
 
 def _words(values: Sequence[Any]) -> list[str]:
-    """Return the words of these texts, the most frequent first."""
+    """Return the distinct words in the string values, most frequent first."""
     texts = (one[:_TEXT_MAX].lower() for one in values if isinstance(one, str))
     return [word for word, _ in Counter(word for text in texts for word in _WORD.findall(text)).most_common()]
 
 
 def _terms(values: Sequence[Any]) -> list[Any]:
-    """Return the distinct plain values, the most frequent first."""
+    """Return the distinct scalar values, most frequent first."""
     plain = (one for one in values if isinstance(one, str | int | float) and len(str(one)) <= _TERM_MAX)
     return [one for one, _ in Counter(plain).most_common()]
 
@@ -131,7 +134,7 @@ def _of_index(fields: Sequence[Field], sources: Sequence[Mapping[str, Any]]) -> 
     match = {"match": {path: text}}
     for tag, terms in list(tags.items())[:1]:
         term = {"term": {tag: terms[0]}}
-        for wanted in (match, {"match": {path: words[-1]}}):  # a long page also has hits that fit only one of both
+        for wanted in (match, {"match": {path: words[-1]}}):  # a long page includes hits that match only one clause
             yield "term beside match in should", _where({"bool": {"should": [wanted, term]}}, size=100)
         yield "match with a filter", _where({"bool": {"must": match, "filter": term}})
         yield "must_not", _where({"bool": {"must": match, "must_not": term}})
@@ -222,7 +225,7 @@ def _date(path: str, values: Sequence[Any]) -> _Made:
     for name in ("strict_date_optional_time", "strictDateOptionalTime"):
         yield f"the format {name}", _where({"range": {path: {"gte": "2000-01-01", "format": name}}})
     terms = _terms(values)
-    for one in terms[:3]:  # some names of months are the same in most languages
+    for one in terms[:3]:  # some month names are the same in most languages
         yield "a range of dates", _where({"range": {path: {"gte": one}}})
     for one in terms[:1]:
         yield "a range with date math", _where({"range": {path: {"gt": f"{one}||-1M/d", "lte": f"{one}||/M"}}})
@@ -255,7 +258,7 @@ def _flat_object(path: str, values: Sequence[Any]) -> _Made:
 
 
 def _of_special_field(field: Field, values: Sequence[Any], sources: Sequence[Mapping[str, Any]]) -> _Made:
-    """These queries need the mapping or whole documents."""
+    """Yield queries for vector, join and percolator fields, which need the mapping or whole documents."""
     if field.type in {"knn_vector", "dense_vector"} and values:
         length = field.mapping.get("dimension", field.mapping.get("dims"))
         yield from _vector(field, next(filter(None, (field.values([one]) for one in sources)))[:length])
@@ -325,7 +328,7 @@ def _analyses(
 
 
 def _writes(index: str, fields: Sequence[Field], hits: Hits) -> Iterator[Query]:
-    """Yield a document for each field, and further ones."""
+    """Yield index requests for sample documents, including at least one for each field that has values."""
     stored = [hit for hit in hits if "_source" in hit]
     first = (next((hit for hit in stored if one.values([hit["_source"]])), None) for one in fields)
     chosen = {hit["_id"]: hit for hit in (*filter(None, first), *stored[:_WRITTEN_MAX])}

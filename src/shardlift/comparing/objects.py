@@ -1,4 +1,4 @@
-"""The cluster's stored objects as the sandbox gets them, and the queries that exercise them."""
+"""The cluster's stored objects, adapted for the sandbox, and the queries that exercise them."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class StoredObjects:
     cluster: ClusterObjects
 
     def of_application(self, *kinds: ObjectKind) -> Iterator[Key]:
-        """Yield the objects in creation order. The engine installs and updates its own ones by itself."""
+        """Yield the application's objects in creation order, skipping those that the engine manages itself."""
         for kind in kinds or (one for one in ObjectKind if one not in _POLICIES):
             for name, body in sorted(self.cluster.of_kind(kind).items()):
                 meta = body.get("_meta") or {}
@@ -34,10 +34,10 @@ class StoredObjects:
                     yield kind, name
 
     def with_dependencies(self, keys: Collection[Key]) -> list[Key]:
-        """Return those that exist, and everything that they refer to."""
+        """Return the given objects that exist, and all objects that they refer to, recursively."""
         found: dict[Key, None] = {}
         pending = list(keys)
-        for key in pending:  # grows meanwhile
+        for key in pending:  # the list grows during iteration
             if key not in found and key[1] in self.cluster.of_kind(key[0]):
                 found[key] = None
                 pending += [(ObjectKind.COMPONENT_TEMPLATE, one) for one in self.body(key).get("composed_of", ())]
@@ -48,14 +48,17 @@ class StoredObjects:
         return self.cluster.of_kind(key[0])[key[1]]
 
     def label(self, key: Key) -> str:
-        """Return `ingest pipeline dates`."""
+        """Return the object's type and name, such as `ingest pipeline dates`."""
         is_template = self.body(key).get("script", {}).get("lang") == "mustache"
         return f"{'search template' if is_template else kind_label(key[0])} {key[1]}"
 
     def sandbox_body(self, key: Key) -> Body:
-        """A template matches only its test index there, so no other template or copied index is in its way."""
+        """Build the request body that creates the object in the sandbox.
+
+        A template matches only its test index there, so that it conflicts with no other template or copied index.
+        """
         body = dict(creation_body(key[0], self.body(key), typeless=True))
-        if key[0] is ObjectKind.LEGACY_TEMPLATE:  # all that match an index are merged
+        if key[0] is ObjectKind.LEGACY_TEMPLATE:  # the engine merges all legacy templates that match an index
             merged = [
                 _test_index((key[0], name))
                 for name, other in self.cluster.of_kind(key[0]).items()
@@ -67,7 +70,7 @@ class StoredObjects:
         return body | ({"index_patterns": [_test_index(key)]} if key[0] in TEMPLATES else {})
 
     def link(self, query: Query) -> Query:
-        """Return the query with the stored objects that it uses."""
+        """Return a copy of the query, annotated with the stored objects that it uses."""
         keys = [(ObjectKind.SEARCH_PIPELINE, query.params.get("search_pipeline", ""))]
         if query.simulates:
             keys.append((ObjectKind.INGEST_PIPELINE, query.endpoint[2]))
@@ -88,7 +91,10 @@ class StoredObjects:
         return Query(Origin.MADE, (), {}, endpoint, label=f"the {label}", objects=(label,), creates_index=True)
 
     def script_query(self, key: Key, fields: Mapping[str, Collection[str]]) -> Query | None:
-        """Return a search that runs the script on an index with the fields that it reads. `fields`: by index."""
+        """Build a search that runs a stored script on an index that has the fields it reads.
+
+        `fields` maps each index to its field names.
+        """
         script = self.body(key)["script"]
         read = sorted({quoted or plain for quoted, plain in _DOC_FIELD.findall(script["source"])})
         index = next((name for name, has in fields.items() if all(one in has for one in read)), None)
@@ -101,7 +107,7 @@ class StoredObjects:
         return self.link(Query(Origin.MADE, (index,), body, label=f"the {self.label(key)}"))
 
     def search_pipeline_query(self, key: Key, indices: Collection[str]) -> Query:
-        """Search an index that has the pipeline as its default, or else all of them."""
+        """Build a search of an index that uses the pipeline by default, or of all indices if there is none."""
         users = [one for one in indices if self.index_setting(one, "index.search.default_pipeline") == key[1]]
         body: dict[str, Any] = {"query": {"match_all": {}}}
         query = Query(Origin.MADE, tuple(users[:1] or indices), body, params={"search_pipeline": key[1]})

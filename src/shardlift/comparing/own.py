@@ -1,4 +1,4 @@
-"""Makes the queries of an application repeatable: those of a file, and those that the cluster was seen to run."""
+"""Normalization that makes application queries repeatable, whether read from a file or captured from the cluster."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from typing import Any
 from shardlift.comparing.shapes import shape
 from shardlift.model.comparison import Origin, Query
 
-# These only say how an answer is delivered, or name something that the sandbox does not have.
+# These only control how the response is delivered, or refer to something that the sandbox does not have.
 _DROPPED = frozenset({
     "scroll", "pit", "timeout", "profile", "preference", "request_cache", "filter_path", "format", "pretty", "human",
     "error_trace", "keep_alive", "keep_on_completion", "wait_for_completion_timeout", "slice",
@@ -27,7 +27,10 @@ _Change = Callable[[dict[str, Any]], dict[str, Any]]
 
 
 def repeatable(query: Query, now: datetime) -> Query:
-    """Return the query with a fixed time for `now` in its ranges. If time or chance still matter, it is volatile."""
+    """Replace `now` in the query's ranges with a fixed time.
+
+    The query is marked as volatile if it still depends on the time or on random values.
+    """
     body = {key: value for key, value in query.body.items() if key not in _DROPPED}
     params = {key: value for key, value in query.params.items() if key not in _DROPPED}
     if query.origin is Origin.CAUGHT or query.logged:
@@ -38,13 +41,13 @@ def repeatable(query: Query, now: datetime) -> Query:
 
 
 def shape_key(query: Query) -> str:
-    """Return a text that is equal for queries that differ only in their values, their page and their index's number."""
+    """Return a key that is equal for queries that differ only in values, pagination and digits in index names."""
     body = {key: one for key, one in shape(query).items() if key not in {"from", "size"}}
     return json.dumps([sorted({_DIGITS.sub("", one) for one in query.indices}), body])
 
 
 def _each(value: Any, name: str, change: _Change) -> Any:
-    """Return the JSON with each object of this name changed."""
+    """Return a copy of the JSON value with `change` applied to every object under the key `name`."""
     if isinstance(value, list):
         return [_each(one, name, change) for one in value]
     if not isinstance(value, dict):
@@ -59,7 +62,7 @@ def _at_time(clause: Mapping[str, Any], moment: str) -> dict[str, Any]:
     def fixed(bounds: dict[str, Any]) -> dict[str, Any]:
         given = {key: _NOW.fullmatch(str(bounds[key])) for key in _BOUNDS if bounds.get(key) is not None}
         times = {key: f"{moment}||{found[1]}" for key, found in given.items() if found}
-        if not times or (len(times) < len(given) and "format" not in bounds):  # the other has the field's format
+        if not times or (len(times) < len(given) and "format" not in bounds):  # other bound is in the field's format
             return bounds
         return bounds | times | {"format": "||".join((_ISO, *filter(None, [str(bounds.get("format", ""))])))}
 
@@ -67,7 +70,10 @@ def _at_time(clause: Mapping[str, Any], moment: str) -> dict[str, Any]:
 
 
 def _as_clients_write(clause: Mapping[str, Any]) -> dict[str, Any]:
-    """The engine prints `gte` as `from` and `include_lower`, which would earn a warning that no client gets."""
+    """Convert a range clause from the engine's output syntax to the syntax that clients use.
+
+    The engine prints `gte` as `from` and `include_lower`, which would cause a warning that no client receives.
+    """
 
     def turned(bounds: dict[str, Any]) -> dict[str, Any]:
         rest = dict(bounds)
@@ -80,5 +86,5 @@ def _as_clients_write(clause: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _without_default_type(clause: Mapping[str, Any]) -> dict[str, Any]:
-    """Elasticsearch 7 prints this default, and 8 no longer knows the parameter."""
+    """Remove the default `type` parameter, which Elasticsearch 7 prints and Elasticsearch 8 no longer accepts."""
     return {key: value for key, value in clause.items() if (key, value) != ("type", "MEMORY")}

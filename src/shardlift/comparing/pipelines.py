@@ -1,4 +1,7 @@
-"""Chooses input for an ingest pipeline. Stored documents have already been through theirs, so some are unusable."""
+"""Selection of input documents for ingest pipelines.
+
+Stored documents have already passed through their pipeline, so some of them are unusable as input.
+"""
 
 from __future__ import annotations
 
@@ -22,9 +25,11 @@ _READ_IN_SCRIPT = re.compile(r"ctx\??(?:\.|\[['\"])([A-Za-z@]\w{0,200})\b(?!['\"
 
 
 def choose_input(definitions: Iterable[Body], hits: Mapping[str, Sequence[Body]], users: Collection[str]) -> list[Body]:
-    """Return documents for `_simulate` that have fields which the pipeline reads.
+    """Select documents for `_simulate` that contain fields that the pipeline reads.
 
-    `definitions`: of the pipeline and of all that it calls. `hits`: by index. `users`: indices that have the pipeline.
+    `definitions`: the pipeline and every pipeline that it calls.
+    `hits`: sample documents by index.
+    `users`: the indices that use the pipeline.
     """
     fields = [Field(path, path, {}) for path in set(_read_fields(list(definitions), set()))]
     ranked = [
@@ -49,7 +54,10 @@ def within_budget(documents: Iterable[Body]) -> list[Body]:
 
 
 def usable_input(documents: Sequence[Body], trial: Body) -> list[Body]:
-    """Return those that a processor has handled without an error. `on_failure` hides errors, except from this trial."""
+    """Return the documents that were processed without an error.
+
+    `trial` is the response of a verbose simulation, which also shows the errors that `on_failure` hides.
+    """
     results = [one["processor_results"] for one in trial.get("docs", ())]
     if len(results) != len(documents):  # before 7.9, a document that skips every processor has no result
         return list(documents) if results else []

@@ -1,6 +1,7 @@
-"""Removes the values of documents and queries from an engine's messages, and describes a value without showing it.
+"""Masking of document and query values in engine messages, and descriptions of values that do not reveal them.
 
-Only words that are known not to be data remain: `names` of the mappings, and those in the shape of the query.
+Only words that are known not to be user data remain: identifiers from the mappings (`names`) and from the query's
+structure.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ _CALENDAR = {
 }
 _WORD = re.compile(r"\w+")
 _TEXT_MAX, _PATTERN_MAX, _RUNS_MAX = 1000, 30, 5
-# Engines say these all the time, so they show nothing of a document that has them too.
+# These words are so common in engine messages that they reveal nothing about a document that contains them.
 _USUAL = frozenset({
     "a", "an", "and", "at", "be", "by", "can", "date", "failed", "field", "for", "format", "in", "is", "it", "no",
     "not", "of", "on", "or", "parse", "query", "the", "to", "type", "use", "value", "with", "you",
@@ -35,7 +36,7 @@ _CLOSING = {"[": "]", "{": "}", "(": ")", "<": ">", '"': '"', "'": "'", "`": "`"
 
 
 def describe(value: Any) -> str:
-    """Return the type of a JSON value. A short string has its pattern, such as `<full month name> <4 digits>`."""
+    """Describe a JSON value's type. For a short string, add its pattern, such as `<full month name> <4 digits>`."""
     if isinstance(value, list) and len(value) == 1:
         return f"an array with {describe(value[0])}"
     if isinstance(value, str):
@@ -51,7 +52,7 @@ def _describe_run(found: re.Match[str]) -> str:
 
 
 def masked(text: str, query: Query, names: Collection[str]) -> str:
-    """Return the engine's words about this query without values, also without those of documents that it has met."""
+    """Mask all query and document values in an engine message about the query."""
     kept = set(_texts(shape(query)))
     values = {*_texts([query.body, list(query.params.values()), query.endpoint[1:]])} - kept - {*names}
     words = {*_WORD.findall(" ".join(values).casefold())} - {*_WORD.findall(" ".join(kept).casefold())} - _USUAL
@@ -70,7 +71,7 @@ def masked(text: str, query: Query, names: Collection[str]) -> str:
 
 
 def cause_of(text: str, query: Query, names: Collection[str]) -> str:
-    """Return what stays the same in the engine's words if the same cause hits another query or field."""
+    """Normalize an engine error so that the same cause can be grouped across queries and fields."""
     kept = set(keys_of(shape(query))) - {*names}
     return "".join(
         (part if part[1:-1] in kept or _JAVA_MEMBER.fullmatch(part[1:-1]) else HIDDEN)
@@ -81,7 +82,10 @@ def cause_of(text: str, query: Query, names: Collection[str]) -> str:
 
 
 def _parts(text: str) -> Iterator[tuple[str, bool]]:
-    """Yield each part of the text, and whether brackets or quotes enclose it. One that stays open takes the rest."""
+    """Yield each part of the text, and whether it is enclosed in brackets or quotes.
+
+    An unclosed bracket or quote extends to the end of the text.
+    """
     at = done = 0
     while at < len(text):
         opening = text[at]
@@ -98,7 +102,7 @@ def _parts(text: str) -> Iterator[tuple[str, bool]]:
 
 
 def keys_of(value: Any) -> Iterator[str]:
-    """Yield the keys of JSON, at all levels."""
+    """Yield the keys of a JSON value recursively."""
     for key, inner in value.items() if isinstance(value, dict) else ():
         yield key
         yield from keys_of(inner)
@@ -107,7 +111,7 @@ def keys_of(value: Any) -> Iterator[str]:
 
 
 def _texts(value: Any) -> Iterator[str]:
-    """Yield all keys and values of JSON."""
+    """Yield all keys and scalars of a JSON value as strings."""
     if isinstance(value, dict):
         value = [*value, *value.values()]
     if isinstance(value, list | tuple):

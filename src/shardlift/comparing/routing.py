@@ -1,4 +1,4 @@
-"""Directs the application's queries to the indices and filtered aliases that the sandbox has."""
+"""Routing of application queries to the indices and filtered aliases in the sandbox."""
 
 from __future__ import annotations
 
@@ -18,20 +18,23 @@ _ALIASES_PER_SHAPE = 3  # some clusters have one for each tenant
 
 
 class Router:
-    """`filters`: for each alias that has one, the filter of each copied index. None means all its documents."""
+    """Rewrites queries to use the sandbox's indices and aliases.
+
+    `filters` maps each filtered alias to its filter for each copied index. None matches all documents.
+    """
 
     def __init__(self, catalogue: Catalogue, copied: Collection[str], objects: StoredObjects, now: datetime) -> None:
         self._meant, self._objects, self._now = cache(catalogue.meant), objects, now
         self._stand_ins = cache(lambda names: catalogue.stand_ins(names, copied))
         members = defaultdict[str, dict[str, Body | None]](dict)
-        # An index's own definition comes last, and so replaces that of an index for which it stands in.
+        # A copied index's own definition comes last, so that it overrides that of any index it substitutes for.
         for owner, aliases in sorted(objects.cluster.aliases.items(), key=lambda pair: pair[0] in copied):
             for alias, definition in aliases.items():
                 members[alias] |= dict.fromkeys(self._stand_ins((owner,)), (definition or {}).get("filter"))
         self.filters = {alias: found for alias, found in sorted(members.items()) if any(found.values())}
 
     def route(self, query: Query) -> Query | None:
-        """Return the query as the sandbox gets it. None if none of its indices was copied."""
+        """Rewrite the query for the sandbox. Return None if none of its indices was copied."""
         if query.simulates:
             return self._objects.link(query)
         aliases = tuple(one for one in query.indices if one in self.filters)
@@ -62,7 +65,10 @@ class Router:
         return repeatable(Query(Origin.MADE, (), {"query": clause}), self._now)
 
     def _default_pipeline(self, query: Query) -> dict[str, str]:
-        """The copies have none, so that a failing pipeline cannot hide the generated queries."""
+        """Return the request parameter that applies the default search pipeline of the queried indices.
+
+        The copies have no default pipeline, so that a failing one cannot mask the results of generated queries.
+        """
         if "_search" not in query.endpoint or "search_pipeline" in query.body or query.logged:
             return {}
         indices = self._meant(query.indices)

@@ -11,7 +11,7 @@ from shardlift.model.comparison import Query
 
 HIDDEN = "?"
 _TEXT_MAX = 1000
-# In a path, these replace the keys that the application has chosen.
+# Placeholders for application-defined keys in a path.
 _FIELD, _AGGREGATION, _LABEL = "<field>", "<aggregation>", "<label>"
 _AGGREGATIONS = frozenset({"aggs", "aggregations", "sources", "suggest"})
 _DATA = frozenset({
@@ -53,12 +53,12 @@ _REPEATED = re.compile(r"\?(?: \?)+")
 
 
 def shape(query: Query) -> dict[str, Any]:
-    """Return the body without its values. A document has no shape."""
+    """Return the query body with its values masked, or an empty dict for a document write."""
     return {} if query.writes else _mask_object(query.body, ("", ""))
 
 
 def shape_text(query: Query) -> str:
-    """Return the request on one line, without its values and its indices."""
+    """Format the request on one line, with values masked and index names omitted."""
     if query.writes or query.creates_index:
         return ""
     params = "&".join(f"{key}={one}" for key, one in _mask_object(query.params, ("", "")).items())
@@ -78,7 +78,7 @@ def _mask_object(value: Mapping[str, Any], path: tuple[str, ...]) -> dict[str, A
 
 
 def _mask(value: Any, path: tuple[str, ...]) -> Any:
-    """`path`: the last three keys."""
+    """Mask a JSON value according to `path`, the last three keys that lead to it."""
     if path[-1] in _DATA:
         return HIDDEN
     if isinstance(value, list):

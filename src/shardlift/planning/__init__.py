@@ -1,4 +1,4 @@
-"""Decides what a task does: from an observation and a request to a plan, or to the findings that forbid it.
+"""Task planning: turns an observation and a request into a plan, or into the findings that block it.
 
-All modules here are pure: they do no I/O, and the same input gives the same result.
+All modules are pure: they perform no I/O, and the same input gives the same result.
 """

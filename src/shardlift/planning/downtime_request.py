@@ -1,4 +1,4 @@
-"""What a request cannot have together with a downtime. Pure."""
+"""Validation of the request options that conflict with a full-cluster restart."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from shardlift.model import Policy, Strategy
 
 
 def require_fitting(policy: Policy, strategy: Strategy | None = None, batch_size: int = 1) -> None:
-    """Raise UsageError if a request has a downtime, and also something that needs other nodes to go on."""
+    """Raise UsageError if a full-cluster restart is combined with an option that needs other nodes to keep running."""
     if not policy.downtime:
         return
     if policy.canary:

@@ -1,7 +1,7 @@
-"""Gates between nodes: conditions that must hold before the next node. Pure.
+"""Gates: conditions that must be met before work on the next node starts.
 
-Engines report counters, not rates, so each gate compares two readings. A counter that went backwards belongs to a new
-process, and says nothing. A value that nobody could read closes the gate.
+Engines report counters rather than rates, so each gate compares two readings. A counter that decreased belongs to a new
+process and is ignored. A value that cannot be read closes the gate.
 """
 
 from __future__ import annotations
@@ -15,15 +15,15 @@ _UNKNOWN_REMEDY = (
     "find out why GET _nodes/stats does not report this value; the gate opens automatically once it is within its limit"
 )
 
-# The value of one node between two readings. None: unknown. Negative: nothing happened that a limit applies to.
+# Computes a node's metric from two readings. None means unknown, and a negative value means no relevant activity.
 Reading = Callable[[NodeSeen, NodeSeen], float | None]
 _NOTHING = -1.0
 
 
 def gate_findings(before: Observation, now: Observation, gates: Gates) -> tuple[Finding, ...]:
-    """Return a finding for each closed gate, in the order of `Gates.limits`, node by node.
+    """Return a finding for each closed gate and node, in the order of `Gates.limits`.
 
-    Counters need both readings of a node. Heap and disk need only the present one.
+    Counters need both readings of a node. Heap and disk usage need only the current one.
     """
     return closed_gates(before.members, now.nodes, gates.limits)
 
@@ -31,7 +31,7 @@ def gate_findings(before: Observation, now: Observation, gates: Gates) -> tuple[
 def closed_gates(
     before: Mapping[str, NodeSeen], now: Sequence[NodeSeen], limits: Mapping[str, float]
 ) -> tuple[Finding, ...]:
-    """Return the same for the nodes alone. `before`: the earlier readings, by name."""
+    """Return a finding for each limit that a node does not meet. `before` holds the earlier readings by node name."""
     return tuple(
         finding
         for name, limit in limits.items()
@@ -41,7 +41,7 @@ def closed_gates(
 
 
 def gates_unknown(gates: Gates, why: str) -> tuple[Finding, ...]:
-    """Return a finding for every gate, because the cluster did not answer."""
+    """Return a finding for every gate, for use when the cluster did not respond."""
     return tuple(
         _closed(name, "cluster", "the cluster did not respond", f"unknown: {why}", _UNKNOWN_REMEDY)
         for name in gates.limits
@@ -100,8 +100,8 @@ _RULES = {
     "disk_percent": "gate_disk",
 }
 GATES = {rule: name for name, rule in _RULES.items()}
-"""The name of each gate, by the rule of its findings."""
-# By limit: how it is read, and its unit.
+"""Gate names by rule ID."""
+# The reader function and unit of each limit.
 _READINGS: dict[str, tuple[Reading, str]] = {
     "search_latency_ms": (_latency(lambda node: node.search_total, lambda node: node.search_time_ms), " ms"),
     "write_latency_ms": (_latency(lambda node: node.write_total, lambda node: node.write_time_ms), " ms"),

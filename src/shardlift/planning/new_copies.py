@@ -1,4 +1,4 @@
-"""Keeps rules from reporting the shards of a new index, which need a moment to start. Pure."""
+"""Filtering of newly created indices, so that rules do not report shards that are still starting."""
 
 from __future__ import annotations
 
@@ -14,7 +14,10 @@ _SETTLED = frozenset({CopyState.STARTED, CopyState.RELOCATING})
 
 
 def must_observe_again(seen: Observation) -> bool:
-    """Return whether shard copies are starting. Health and shards come from two calls, so they can disagree then."""
+    """Return whether any shard copies are starting.
+
+    Cluster health and the shard list come from separate requests, so they can disagree during that time.
+    """
     return bool(seen.health.initializing) or any(
         copy.state is CopyState.INITIALIZING or copy.unassigned_reason == _NEW
         for copy in seen.shards
@@ -23,7 +26,7 @@ def must_observe_again(seen: Observation) -> bool:
 
 
 def without_new_indices(before: Observation, now: Observation) -> Observation:
-    """Return `now` without the indices that were created since `before`, and without new ones that still start."""
+    """Remove from an observation the indices created since `before`, and recent ones that are still starting."""
     old = {index.name for index in before.indices} - _starting(now)
     indices = tuple(index for index in now.indices if index.name in old)
     shards = tuple(copy for copy in now.shards if copy.index in old)
@@ -38,7 +41,7 @@ def without_new_indices(before: Observation, now: Observation) -> Observation:
 
 
 def _starting(seen: Observation) -> set[str]:
-    """Return the young indices whose copies have not all started yet, although each has a place."""
+    """Return the recently created indices whose copies can all be allocated but have not all started."""
     unsettled = [copy for copy in seen.shards if copy.state not in _SETTLED]
     names = {copy.index for copy in unsettled} & {index.name for index in seen.indices if _young(index, seen)}
     names -= {copy.index for copy in unsettled if copy.node is None and copy.unassigned_reason != _NEW}
@@ -55,7 +58,7 @@ def _young(index: IndexSeen, seen: Observation) -> bool:
 
 
 def _placed(state: State, chooser: Chooser, index: Index) -> bool:
-    """Whether each unassigned copy of the index finds a node."""
+    """Allocate the index's unassigned copies in the model, and return whether all of them found a node."""
     waiting = [copy for group in index.groups for copy in group.copies if copy.place is None]
     for copy in sorted(waiting, key=lambda one: not one.primary):
         if (place := chooser.choose(copy)) is None:

@@ -1,7 +1,7 @@
-"""When a canary may return to its old version, and the task that takes it there. Pure.
+"""The conditions for reverting a canary to its old version, and the task that does so.
 
-The old version refuses a data folder that the new one has opened. So the canary returns empty, and must hold nothing
-that the cluster needs. The cluster accepts it only while it has other nodes that are as old.
+The old version refuses a data directory that the new one has opened. The canary therefore rejoins empty, and must hold
+nothing that the cluster needs. It can rejoin only while the cluster has other nodes that are equally old.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ GO_ON = "approve the canary and finish the upgrade, or restore a snapshot into a
 
 @dataclass(frozen=True, slots=True)
 class Obstacle:
-    """Why the canary cannot return now. `reason` continues a sentence."""
+    """A reason why the canary cannot be reverted now. `reason` is a clause that continues a sentence."""
 
     reason: str
     remedy: str
@@ -45,9 +45,9 @@ class Obstacle:
 
 @dataclass(frozen=True, slots=True)
 class Surroundings:
-    """What the cluster says of itself. The canary need not be a member: it may have crashed.
+    """The cluster state that determines whether a canary can be rejected.
 
-    `closed`: the names of the closed indices.
+    The canary may be missing from `members` if it crashed. `closed` lists the closed indices.
     """
 
     members: Collection[NodeSeen]
@@ -57,7 +57,7 @@ class Surroundings:
 
 
 def obstacle(cluster: Cluster, canary: str, old: Image, new_version: str, seen: Surroundings) -> Obstacle | None:
-    """Return the first reason against the return of the canary to the image `old`. None if there is none."""
+    """Return the first reason why the canary cannot be reverted to the image `old`, or None."""
     others = [member for member in seen.members if member.name != canary]
     return (
         find_version_obstacle(others, old.engine, old.version, new_version)
@@ -126,7 +126,7 @@ def _find_closed_index_obstacle(cluster: Cluster, canary: str, seen: Surrounding
 
 
 def cannot_bootstrap(seen: Observation, canary: str) -> bool:
-    """Whether the running canary is known to be unable to form its own cluster with an empty data path."""
+    """Return whether the running canary is known to be unable to form its own cluster with an empty data path."""
     if (member := seen.node(canary)) is not None and not member.master_eligible:
         return True
     hosts = () if seen.readiness is None else seen.readiness.hosts
@@ -135,7 +135,10 @@ def cannot_bootstrap(seen: Observation, canary: str) -> bool:
 
 
 def rejection_of(upgrade: Task, old_image_id: str, new: Image, now: datetime) -> Task:
-    """Return the task that takes the canary back. The node has begun already, so no gate and no window holds it."""
+    """Build the task that reverts the canary.
+
+    Work on the node has already started, so gates and maintenance windows do not apply.
+    """
     canary = upgrade.plan.canary
     assert canary is not None, "only a canary is rejected"
     node = NodePlan(canary.node_id, canary.name, from_version=str(new.version), fresh_data=True)

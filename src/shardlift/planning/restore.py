@@ -1,4 +1,4 @@
-"""Which indices a restore brings back under which names, what it replaces, and why it may not. Pure."""
+"""Planning and validation of a snapshot restore: the indices, their new names, and what they replace."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _FORK = Version(7, 10, 2)
 
 
 class IncompleteError(RefusedError):
-    """The snapshot is partial, and lacks shards of these indices."""
+    """Raised when a partial snapshot lacks shards of the requested indices."""
 
     def __init__(self, indices: Sequence[str]) -> None:
         super().__init__(
@@ -37,9 +37,11 @@ class IncompleteError(RefusedError):
 
 @dataclass(frozen=True, slots=True)
 class RestoreContext:
-    """`saved`: the objects that Shardlift saved with the snapshot, if any. `streams`: the target's data streams.
+    """The options and cluster information that affect a restore.
 
-    `features_only`: the target restores system indices only as feature states, as Elasticsearch 8 does.
+    `saved`: the objects that Shardlift saved with the snapshot, if any.
+    `streams`: the target's data streams.
+    `features_only`: whether the target restores system indices only as feature states, as Elasticsearch 8 does.
     """
 
     options: RestoreOptions = field(default_factory=RestoreOptions)
@@ -50,12 +52,15 @@ class RestoreContext:
 
 @dataclass(frozen=True, slots=True)
 class RestorePlan:
-    """`names`: the indices and data streams to ask for. `indices`: the new name of each index, by its old one.
+    """The indices, data streams and state that a restore creates or replaces.
 
-    `aliases`: the engine restores their aliases. `bytes`: of their primaries, None if unknown. `left_out`: system
-    indices and data streams that the patterns match. `streams`: the new name of each data stream. `replaced`: existing
-    indices that are closed and overwritten, and so free `replaced_bytes`. `detached`: the existing data stream that
-    each restored index used to belong to, and no longer does.
+    `names`: the indices and data streams to request.
+    `indices`, `streams`: the new names, keyed by the old ones.
+    `aliases`: whether the engine restores their aliases.
+    `bytes`: the size of their primaries, or None if unknown.
+    `left_out`: system indices and data streams that match the patterns but are skipped.
+    `replaced`: existing indices that are closed and overwritten, which frees `replaced_bytes`.
+    `detached`: for each restored index, the existing data stream that it no longer belongs to.
     """
 
     names: tuple[str, ...]
@@ -82,9 +87,10 @@ def plan_restore(
     taken: Mapping[str, NameKind],
     context: RestoreContext | None = None,
 ) -> RestorePlan:
-    """Return what to restore. `wanted`: names and patterns joined by commas. `taken`: the names in the target.
+    """Plan the restore of the indices that match `wanted`, a comma-separated list of names and patterns.
 
-    Raises UsageError if the request selects nothing, and RefusedError if a name is taken or an index lacks shards.
+    `taken` holds the names that exist in the target. Raise UsageError if nothing is selected, and RefusedError if a
+    name is in use or an index lacks shards.
     """
     context = context or RestoreContext()
     options, features = context.options, select_features(contents, context.options)
@@ -104,7 +110,7 @@ def plan_restore(
     in_new_streams = {index for stream in streams for index in selection.streams[stream]}
     replaceable = (new for old, new in indices.items() if options.replace and old not in in_new_streams)
     replaced = dict.fromkeys(new for new in replaceable if taken.get(new) in _REPLACEABLE)
-    # No response says which indices a data stream has. One with an unusual name could still meet a closed index.
+    # No response lists a data stream's backing indices, so one with an unusual name could collide with a closed index.
     unsure = [_renamed_member(one, renaming) for one in contents.indices if streams and one.startswith(".")]
     closed = [name for name in unsure if taken.get(name) is NameKind.CLOSED]
     _require_free([one for one in (*streams.values(), *indices.values(), *closed) if one not in replaced], taken)
@@ -118,7 +124,7 @@ def plan_restore(
     _require_same_streams(detached, context.streams)
     sizes = contents.sizes or {}
     return RestorePlan(
-        names=(*indices, *streams),  # the security plugin of OpenSearch finds no index by its data stream
+        names=(*indices, *streams),  # OpenSearch's security plugin does not resolve data streams to indices
         indices=indices | of_features,
         aliases=not replaced and _engine_may_restore_aliases(indices | streams, taken, context.saved),
         bytes=None if contents.sizes is None else sum(sizes.get(name, 0) for name in (*indices, *of_features)),
@@ -154,7 +160,7 @@ def _has_no_user_data(contents: Contents) -> bool:
 def _without_live_system_indices(
     names: Sequence[str], wanted: str, renaming: Renaming, taken: Collection[str]
 ) -> Sequence[str]:
-    """A system index that exists in the target does not hold up the restore of other indices."""
+    """Skip system indices that already exist in the target, so that they do not block the restore of other indices."""
     words = {*wanted.split(",")}
 
     def is_incidental(name: str) -> bool:
@@ -183,7 +189,7 @@ def _features_of(
 
 
 def _family(name: str) -> str:
-    """Return the part that the versions of a system index share with their alias, such as `.kibana`."""
+    """Return the prefix that all versions of a system index share with their alias, such as `.kibana`."""
     return name[:1] + re.split("[-_]", name[1:], maxsplit=1)[0]
 
 
@@ -204,7 +210,10 @@ def _new_names(
 
 
 def _require_same_streams(detached: Mapping[str, str], streams: Mapping[str, Sequence[str]]) -> None:
-    """A data stream that was created again would later roll over onto the names of the restored indices."""
+    """Raise RefusedError if a data stream was recreated after the snapshot.
+
+    Such a stream would later roll over onto the names of the restored indices.
+    """
     for index, stream in detached.items():
         if index > streams[stream][-1] and index.startswith(BACKING):
             raise RefusedError(
@@ -216,7 +225,10 @@ def _require_same_streams(detached: Mapping[str, str], streams: Mapping[str, Seq
 def _engine_may_restore_aliases(
     restored: Mapping[str, str], taken: Mapping[str, NameKind], saved: ClusterObjects | None
 ) -> bool:
-    """The engine restores all aliases or none. One that exists could show each document twice."""
+    """Return whether it is safe to let the engine restore the aliases.
+
+    The engine restores all aliases or none, and an alias that already exists could return each document twice.
+    """
     if any(old != new for old, new in restored.items()):
         return False
     if saved is not None:
@@ -229,8 +241,8 @@ def _engine_may_restore_aliases(
 
 
 def require_readable(snapshot: SnapshotSeen, cluster: str, nodes: Sequence[NodeSeen]) -> None:
-    """Raise RefusedError if a node is older than the snapshot, or of an engine that cannot read it."""
-    with suppress(ValueError):  # some releases name no version; then the engine decides
+    """Raise RefusedError if a node is older than the snapshot, or runs an engine that cannot read it."""
+    with suppress(ValueError):  # some releases report no version, so leave the check to the engine
         version, oldest = Version.parse(snapshot.version), min(nodes, key=lambda node: node.release)
         engine = EngineKind.ELASTICSEARCH if version.major >= _FIRST_ELASTICSEARCH else EngineKind.OPENSEARCH
         forked = engine is EngineKind.ELASTICSEARCH and version <= _FORK
@@ -243,7 +255,7 @@ def require_readable(snapshot: SnapshotSeen, cluster: str, nodes: Sequence[NodeS
 
 
 def require_room(plan: RestorePlan, cluster: str, nodes: Sequence[NodeSeen], settings: ClusterSettings) -> None:
-    """Raise RefusedError if the primaries do not fit below the high watermarks. Unknown sizes refuse nothing."""
+    """Raise RefusedError if the primaries do not fit below the high watermarks. Skip the check if sizes are unknown."""
     room = 0
     for node in (node for node in nodes if node.holds_data and not node.only_caches):
         if node.disk_total_bytes is None or node.disk_available_bytes is None:

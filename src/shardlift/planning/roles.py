@@ -1,12 +1,12 @@
-"""The roles of a node, also while it is out of the cluster."""
+"""Node role lookups that also work while a node is missing from the cluster."""
 
 from __future__ import annotations
 
 from shardlift.model import InstanceType, Node, NodeSeen
 from shardlift.planning.rules.rule_input import RuleInput
 
-# Data moves from colder to warmer nodes only by policy, so a colder tier upgraded first never holds what an older,
-# warmer node must still read (upgrade guide of Elasticsearch 8: frozen, cold, warm, hot, other data, then the rest).
+# Data moves from colder to warmer nodes only by policy, so upgrading colder tiers first leaves nothing there that an
+# older, warmer node must read. Elasticsearch 8 upgrade guide: frozen, cold, warm, hot, other data, then the rest.
 TIERS = ("data_frozen", "data_cold", "data_warm", "data_hot")
 _OTHER_DATA, _NO_DATA, _DEDICATED_MASTER = 4, 5, 6
 _MASTER_ROLES = {"master", "cluster_manager"}
@@ -14,14 +14,13 @@ _ALL_ROLES = frozenset({"data", "ingest", "cluster_manager"})
 
 
 def roles(node: Node, member: NodeSeen | None) -> frozenset[str]:
-    """Return the roles that the node reports, or those from its creation. Without any, it has the engine's defaults."""
+    """Return the roles that the node reports, falling back to its stored roles and then to the engine's defaults."""
     if member is not None:
         return member.roles
     return frozenset(node.roles) or _ALL_ROLES
 
 
 def eligible(node: Node, member: NodeSeen | None) -> bool:
-    """Whether the node can be elected master."""
     return bool(roles(node, member) & _MASTER_ROLES)
 
 
@@ -40,12 +39,12 @@ def tier(node: Node, member: NodeSeen | None) -> int:
 
 
 def expected_data(rule_input: RuleInput) -> frozenset[str]:
-    """Return the names of all data nodes, also of those that are out of the cluster or unknown to Shardlift."""
+    """Return the names of all data nodes, including those that are down or not managed by Shardlift."""
     here = {member.name for member in rule_input.seen.nodes if member.holds_data}
     return frozenset(here | {node.name for node in rule_input.out if holds_data(node, None)})
 
 
 def expected_masters(rule_input: RuleInput) -> frozenset[str]:
-    """Return the names of all master-eligible nodes, in the same way."""
+    """Return the names of all master-eligible nodes, including those that are down or not managed by Shardlift."""
     here = {member.name for member in rule_input.seen.nodes if member.master_eligible}
     return frozenset(here | {node.name for node in rule_input.out if eligible(node, None)})

@@ -1,42 +1,42 @@
-"""The safety kernel: which nodes may stop together without a loss of data or of the master. Pure.
+"""The core safety checks: which nodes may stop together without losing data or the master.
 
 Invariant: while Shardlift has stopped nodes, every shard that they hold has a started copy on a running node, and the
 running nodes can elect a master.
 
-Two questions decide it. Everything that stops a node, or plans to, asks them here:
+All code that stops a node, or plans to, uses these two checks:
 
 - `last_copies`: which shards lose their last started copy if these nodes stop now?
 - `Electorate.problem`: can the remaining nodes still elect a master?
 
-Definitions
-    *Stopping* nodes are all that may be away at the same moment: the whole batch, and a spare node that goes with it.
-    A copy is *started* if the routing table says STARTED or RELOCATING, and names its node. The engine acknowledges a
-    write only when all these copies have it. A copy that initializes may never get there, so it does not count.
-    A *vote* is a node of the committed voting configuration that is in the cluster.
+Definitions:
+*Stopping* nodes are all that may be down at the same time: the whole batch, and any spare node that stops with it.
+A copy is *started* if the routing table shows it as STARTED or RELOCATING on a node. The engine acknowledges a write
+only when all these copies have it. An initializing copy may never start, so it does not count.
+A *vote* is a node of the committed voting configuration that is in the cluster.
 
-Unknown never counts as healthy
-    A voting configuration that nobody could read has no votes. If no copy of a shard is started, its only data may be
-    on a stopping node, so `last_copies` names the shard.
+Unknown never counts as healthy:
+A voting configuration that could not be read has no votes. If no copy of a shard is started, its only data may be on a
+stopping node, so `last_copies` reports the shard.
 
-Assumptions, each with the part that ensures it
-    1. All other nodes run: `nodes_present`, `unavailable_budget`, and the last check before SIGTERM.
-    2. The other nodes keep their copies and votes: rebalancing is off, our own moves have ended, the cluster is stable.
-    3. The next batch begins when this one is back and the cluster is stable: the sub-step "Cluster rejoin".
+Assumptions, and what ensures them:
+1. All other nodes are running: `nodes_present`, `unavailable_budget`, and the last check before SIGTERM.
+2. Other nodes keep their copies and votes: rebalancing is off, the task's moves are done, the cluster is stable.
+3. The next batch starts only after this one has rejoined and the cluster is stable: the "Cluster rejoin" sub-step.
 
-Proof for the copies
-    Take a shard with a copy on a stopping node. If `last_copies` does not name it, another node has a started copy.
-    That node runs (1) and keeps the copy (2), with every acknowledged write. Before the next batch, all copies are
-    back (3), and the same argument holds again. So it holds from the first batch to the last.
+Proof for shard copies:
+Consider a shard with a copy on a stopping node. If `last_copies` does not report it, another node has a started copy.
+That node is running (1) and keeps the copy (2), with every acknowledged write. All copies recover before the next batch
+(3), so the same argument applies to every batch.
 
-Proof for the master
-    Nodes that stop at once leave no time to shrink the configuration, so they count against the one in force (2). The
-    engine elects a master with more than half of its votes. If `problem` returns None, the running nodes (1) have that
-    many, and one of them can be elected. Elasticsearch 6 has no voting configuration. It needs as many master-eligible
-    nodes as `discovery.zen.minimum_master_nodes` says, and `problem` counts those.
+Proof for the master:
+Nodes that stop together leave no time to shrink the voting configuration, so they count against the current one (2).
+The engine elects a master with more than half of its votes. If `Electorate.problem` returns None, the running nodes (1)
+have that many, and one of them can be elected. Elasticsearch 6 has no voting configuration. It needs
+`discovery.zen.minimum_master_nodes` master-eligible nodes, so the check counts those instead.
 
-Batches
-    If a batch may stop, each part of it may: fewer nodes stop, and more copies and votes stay. So the order within a
-    batch does not matter, nor does a crash halfway.
+Batches:
+If a batch may stop, so may any subset of it, because more copies and votes remain. Neither the order within a batch nor
+a crash partway through affects safety.
 """
 
 from __future__ import annotations
@@ -48,7 +48,8 @@ from typing import TypeVar
 from shardlift.model import NodeSeen, ShardCopy, Version, VotingSeen
 
 MINIMUM_MASTERS = "discovery.zen.minimum_master_nodes"
-# Of three voters one may stop. Two have one vote between them, and the cluster halts without it (`Reconfigurator`).
+# One of three voters may stop. With two nodes, only one has a vote, and the cluster halts without it
+# (`Reconfigurator`).
 MASTERS_MIN = 3
 _FIRST_VOTING = (False, Version(7, 0, 0))
 
@@ -57,9 +58,9 @@ N = TypeVar("N")
 
 
 def last_copies(copies: Collection[ShardCopy], stopping: Collection[str]) -> frozenset[Shard]:
-    """Return the shards that have a copy on the nodes `stopping`, and a started copy on no other node.
+    """Return the shards that have a copy on a stopping node and no started copy on any other node.
 
-    `copies` must hold all copies of each shard in question.
+    `copies` must include every copy of the shards concerned.
     """
     started_on: dict[Shard, list[str]] = {copy.group: [] for copy in copies if copy.node in stopping}
     for copy in copies:
@@ -69,33 +70,34 @@ def last_copies(copies: Collection[ShardCopy], stopping: Collection[str]) -> fro
 
 
 def shard_names(shards: Iterable[Shard]) -> list[str]:
-    """Return `index[number]` of each shard, in order."""
+    """Format each shard as `index[number]`, in sorted order."""
     return [f"{index}[{number}]" for index, number in sorted(shards)]
 
 
 def loses_last_copy(started_on: Iterable[N], stops: Callable[[N], bool]) -> bool:
-    """Whether every node that has a started copy of the shard stops.
+    """Return whether every node with a started copy of the shard is stopping.
 
-    So it is, too, if no copy is started: then the data may be on the disk of a stopping node alone.
+    This is also true if no copy is started, because the only data may then be on a stopping node's disk.
     """
     return all(stops(node) for node in started_on)
 
 
 def majority(voters: int) -> int:
-    """How many of these voters decide."""
     return voters // 2 + 1
 
 
 def lacks_voting(nodes: Iterable[NodeSeen]) -> bool:
-    """Whether one of the nodes is Elasticsearch 6, which has no voting configuration."""
+    """Return whether any node runs Elasticsearch 6, which has no voting configuration."""
     return any(node.release < _FIRST_VOTING for node in nodes)
 
 
 @dataclass(frozen=True, slots=True)
 class Electorate:
-    """The nodes that elect a master, by name. `needed`: votes that it takes. `source`: who says so, as evidence.
+    """The names of the nodes that take part in a master election.
 
-    `electable`: nodes that can become master; a node with the role `voting_only` cannot.
+    `electable`: the nodes that can become master, which excludes `voting_only` nodes.
+    `needed`: the number of votes required.
+    `source`: where that number comes from, for use as evidence.
     """
 
     voters: frozenset[str]
@@ -104,7 +106,7 @@ class Electorate:
     source: str
 
     def problem(self, stopping: Collection[str]) -> str | None:
-        """Why the remaining nodes could not elect a master if these nodes stop now. None: they can."""
+        """Return why no master could be elected if the given nodes stopped now, or None if one could."""
         staying = len(self.voters.difference(stopping))
         if staying < self.needed:
             return f"{self.source}: {self.needed} votes are required, but only {staying} would remain"
@@ -114,12 +116,12 @@ class Electorate:
 
 
 def can_roll(masters: int, data_nodes: int) -> bool:
-    """Return whether a cluster with so many master-eligible and data nodes goes on while any one node is away."""
+    """Return whether a cluster of this size stays available while any one node is down."""
     return masters >= MASTERS_MIN and data_nodes > 1
 
 
 def electorate(nodes: Collection[NodeSeen], voting: VotingSeen | None, minimum: str | None = None) -> Electorate:
-    """Return who elects the master now. `minimum`: the value of `discovery.zen.minimum_master_nodes`, if known."""
+    """Return the current voters and quorum. `minimum` is `discovery.zen.minimum_master_nodes`, if known."""
     masters = [node for node in nodes if node.master_eligible]
     full = [node for node in masters if "voting_only" not in node.roles]
     config = frozenset() if voting is None else voting.config_ids
@@ -137,7 +139,7 @@ def electorate(nodes: Collection[NodeSeen], voting: VotingSeen | None, minimum: 
 
 
 def by_minimum(masters: frozenset[str], electable: frozenset[str], minimum: str | None) -> Electorate:
-    """Return the electorate of master-eligible nodes that count to `minimum`; to a majority if nobody has set it."""
+    """Build an electorate that requires `minimum` votes, or a majority of `masters` if that is not set."""
     if minimum is not None and minimum.isdecimal():
         return Electorate(masters, electable, int(minimum), f"{MINIMUM_MASTERS} is {minimum}")
     return Electorate(masters, electable, majority(len(masters)), f"{len(masters)} nodes are master-eligible")

@@ -1,4 +1,4 @@
-"""How old the newest snapshots are. They are the last way back after an upgrade. Pure."""
+"""The age and coverage of the latest snapshots, which are the last recovery option after an upgrade."""
 
 from __future__ import annotations
 
@@ -10,9 +10,13 @@ from shardlift.model import Observation
 
 @dataclass(frozen=True, slots=True)
 class LastSnapshots:
-    """`missing`: indices without a complete snapshot, None if nobody knows. `oldest`: the index whose newest one is the
-    oldest, which ended at `oldest_at`; both None if unknown. `unsafe`: a repository needs rotation after a rollback.
-    `failed`: the repositories that failed their latest verification. `unverified`: those with unverified backups.
+    """A summary of the latest snapshot of each index.
+
+    `missing`: the indices without a complete snapshot, or None if unknown.
+    `oldest`, `oldest_at`: the least recently backed up index and the end time of its snapshot, or None if unknown.
+    `unsafe`: whether a repository needs rotation after a rollback.
+    `failed`: the repositories that failed their latest verification.
+    `unverified`: the repositories with unverified backups.
     """
 
     indices: int
@@ -25,7 +29,7 @@ class LastSnapshots:
 
 
 def last_snapshots(seen: Observation) -> LastSnapshots:
-    """Return what a cluster could be restored from."""
+    """Summarize the snapshots that the cluster could be restored from."""
     names = {index.name for index in seen.indices}
     unread = any(one.problem for one in seen.repositories)
     if seen.snapshotted is None or (unread and not names <= seen.snapshotted):

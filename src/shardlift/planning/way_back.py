@@ -1,4 +1,4 @@
-"""What undoes an upgrade before a snapshot is the only way back. Pure."""
+"""Selection of the method for undoing an upgrade, with a snapshot restore as the last resort."""
 
 from __future__ import annotations
 
@@ -13,10 +13,12 @@ from shardlift.planning.rules.rule_input import RuleInput
 
 
 class WayBack(Enum):
-    """The first way back.
+    """The first available method for undoing an upgrade.
 
-    `REJECT`: of the canary, while it waits. `ROLLBACK`: of all nodes, until the upgrade is finalized. `NO_OLD_PACKAGE`:
-    the host of the canary cannot get its old version again. `SNAPSHOT`: there is no other.
+    `REJECT`: the canary can be rejected while it waits for approval.
+    `ROLLBACK`: all nodes can be rolled back until the upgrade is finalized.
+    `NO_OLD_PACKAGE`: the canary's host cannot obtain its old version again.
+    `SNAPSHOT`: only a snapshot restore is possible.
     """
 
     REJECT = auto()
@@ -26,7 +28,10 @@ class WayBack(Enum):
 
 
 def first_way_back(asked: RuleInput, findings: Collection[Finding], forecast: Forecast | None) -> WayBack:
-    """Return it for an upgrade. A canary returns only if no other node runs the new version by then."""
+    """Return the first available method for undoing the upgrade.
+
+    A canary can be reverted only if no other node runs the new version by then.
+    """
     if asked.keeps:
         return WayBack.ROLLBACK
     first = not asked.out and len(asked.waiting) == len(asked.cluster.nodes)

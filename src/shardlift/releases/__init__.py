@@ -1,1 +1,1 @@
-"""What we know about the engines' releases: settings and Java options that are gone, and faults. Data in TOML files."""
+"""Facts about engine releases, such as removed settings, Java options and known issues, loaded from TOML files."""

@@ -1,4 +1,4 @@
-"""Plugins that have become parts of their engine. There is no file of them for newer releases."""
+"""Plugins that are built into newer engine releases, and so have no separate download."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ _FIRST = 8
 
 
 def is_built_in(plugin: str, image: Image) -> bool:
-    """Return whether this release has the plugin as a part of itself. The host agent asks the same (`is_part`)."""
+    """Return whether the plugin is built into this release. The host agent makes the same check in `is_part`."""
     return (
         image.engine is EngineKind.ELASTICSEARCH and image.version.major >= _FIRST and plugin in _SINCE_ELASTICSEARCH_8
     )

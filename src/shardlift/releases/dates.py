@@ -1,4 +1,4 @@
-"""When each release appeared. The vendors maintain several lines, so a higher number can be the older release."""
+"""Engine release dates. Vendors maintain several release lines, so a higher version can be the older release."""
 
 from __future__ import annotations
 
@@ -9,31 +9,30 @@ from functools import cache
 from shardlift.model import EngineKind, Version
 from shardlift.releases.data import document
 
-# Releases of one day are built within so many days. The next ones with the same minor version follow later.
+# The maximum gap between the builds of simultaneous releases, and the minimum gap between patch releases of one line.
 _SAME, _NEXT = timedelta(days=4), timedelta(days=6)
 
 
 def released(engine: EngineKind, version: Version) -> date | None:
-    """Return the day of a release, None if Shardlift does not know it."""
+    """Return the release date of a version, or None if it is unknown."""
     return _dates(engine).get(version)
 
 
 def appeared_before(engine: EngineKind, version: Version, other: Version) -> bool:
-    """Return whether the first release is surely older than the other one.
+    """Return whether `version` was definitely released before `other`.
 
-    Of a release that Shardlift does not know, it knows the neighbours with the same minor version.
+    The date of an unknown release is bounded by its neighbors with the same minor version.
     """
     latest, earliest = _day(engine, version, latest=True), _day(engine, other, latest=False)
     return latest is not None and earliest is not None and latest + _SAME < earliest
 
 
 def releases(engine: EngineKind) -> Collection[Version]:
-    """Return all releases that Shardlift has heard of."""
     return _dates(engine).keys()
 
 
 def _day(engine: EngineKind, version: Version, *, latest: bool) -> date | None:
-    """Return the day of the release. If nobody knows it, return the `latest` or earliest day that it can be."""
+    """Return the release date, or for an unknown release its latest or earliest possible date."""
     days = _dates(engine)
     if version in days:
         return days[version]

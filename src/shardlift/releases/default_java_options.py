@@ -1,4 +1,4 @@
-"""The lines that the vendors themselves write into `jvm.options`."""
+"""The vendors' default `jvm.options` lines."""
 
 from __future__ import annotations
 
@@ -15,10 +15,10 @@ _FILE = "default_java_options.toml"
 
 
 def default_options(engine: EngineKind, version: Version, lines: Iterable[str]) -> frozenset[str]:
-    """Return the lines of the vendor's file that operators have edited until it had these lines.
+    """Infer the vendor's original lines for a `jvm.options` file that operators have edited.
 
-    They may have kept it since an older release, so this is the file that differs least. The result also has all other
-    lines that are a vendor's, comments included. `version`: the present release.
+    The file may predate `version`, the current release, so the closest known default file is used. The result also
+    includes all other given lines that come from the vendor, including comments.
     """
     older = [file for (kind, release), file in _files().items() if kind is engine and release <= version]
     known = frozenset[str]().union(*older)
@@ -34,7 +34,7 @@ def _as_in_archives(line: str, engine: EngineKind) -> str:
 
 @cache
 def _files() -> Mapping[tuple[EngineKind, Version], frozenset[str]]:
-    """Return the lines of each file that we know."""
+    """Return the default `jvm.options` lines of each known release."""
     files: defaultdict[tuple[EngineKind, Version], frozenset[str]] = defaultdict(frozenset)
     for table in tables(_FILE, "option"):
         for release in table["releases"]:

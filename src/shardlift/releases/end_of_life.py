@@ -1,4 +1,4 @@
-"""When the vendors stop supporting a major version, as far as they have published a day."""
+"""The published end-of-life dates of major engine versions."""
 
 from __future__ import annotations
 
@@ -12,7 +12,10 @@ from shardlift.releases.data import tables
 
 @dataclass(frozen=True, slots=True)
 class EndOfLife:
-    """The days are those of the `last` minor version. `fixes_end`: None unless fixes end before the support."""
+    """The end-of-life dates of a major version, which apply to its `last` minor version.
+
+    `fixes_end` is None unless bug fixes end before support does.
+    """
 
     engine: str
     major: int
@@ -23,7 +26,7 @@ class EndOfLife:
 
 
 def end_of_life(engine: EngineKind, version: Version) -> EndOfLife | None:
-    """Return the end of this release's major version, None if its vendor has published no day."""
+    """Return the end-of-life dates for the release's major version, or None if the vendor has published none."""
     return next((one for one in _lines() if (one.engine, one.major) == (engine, version.major)), None)
 
 

@@ -1,10 +1,10 @@
-"""Which Java each release of an engine runs on."""
+"""The Java versions that each engine release supports."""
 
 from __future__ import annotations
 
 from shardlift.model import EngineKind, Version
 
-# (engine, first version, oldest Java, newest Java). The last matching line counts. We have run the newest Java of each.
+# (engine, first version, oldest Java, newest Java). The last matching row wins. Each row's newest Java has been tested.
 _JAVA_RANGES: tuple[tuple[EngineKind, Version, int, int], ...] = (
     (EngineKind.ELASTICSEARCH, Version(0, 0, 0), 8, 17),
     (EngineKind.ELASTICSEARCH, Version(7, 17, 0), 8, 21),
@@ -18,6 +18,6 @@ _JAVA_RANGES: tuple[tuple[EngineKind, Version, int, int], ...] = (
 
 
 def java_range(engine: EngineKind, version: Version) -> tuple[int, int]:
-    """Return the oldest and the newest Java feature release that this release of the engine runs on."""
+    """Return the oldest and newest Java feature releases that the engine version runs on."""
     fitting = [(low, high) for kind, since, low, high in _JAVA_RANGES if kind is engine and version >= since]
     return fitting[-1]

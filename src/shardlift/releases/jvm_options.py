@@ -1,4 +1,4 @@
-"""Why newer releases do not start with the `jvm.options` of older ones."""
+"""Known incompatibilities between old `jvm.options` files and newer releases."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from shardlift.releases.data import tables, versions
 
 @dataclass(frozen=True, slots=True)
 class OldOptions:
-    """One entry of jvm_options.toml, which explains the fields."""
+    """An entry in jvm_options.toml. See that file for the meaning of the fields."""
 
     refused: Mapping[EngineKind, Version]
     collector: str | None
@@ -21,7 +21,7 @@ class OldOptions:
 
 
 def refused_options(engine: EngineKind, version: Version) -> tuple[OldOptions, ...]:
-    """Return the kinds of old files with which this release does not start."""
+    """Return the kinds of old `jvm.options` files that prevent this release from starting."""
     return tuple(one for one in _all() if engine in one.refused and version >= one.refused[engine])
 
 

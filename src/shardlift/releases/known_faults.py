@@ -1,4 +1,4 @@
-"""Releases, and pairs of releases, that are known to cause trouble in an upgrade."""
+"""Known issues that affect upgrades to a release, or between two releases."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _Range = tuple[Version, Version]
 
 @dataclass(frozen=True, slots=True)
 class KnownFault:
-    """One entry of known_faults.toml, which explains the fields."""
+    """An entry in known_faults.toml. See that file for the meaning of the fields."""
 
     engine: EngineKind
     target: _Range
@@ -31,9 +31,10 @@ class KnownFault:
     each_upgrade: bool = False
 
     def concerns(self, running: Collection[tuple[EngineKind, Version]], has: Collection[str]) -> bool:
-        """Return whether upgrading nodes from the `running` releases exposes the cluster to the fault.
+        """Return whether an upgrade from the `running` releases exposes the cluster to this issue.
 
-        `has`: the cluster's plugins, indices, field types and authentication traits, and its settings as `key=value`.
+        `has` lists the cluster's plugins, indices, field types and authentication traits, and its settings as
+        `key=value`.
         """
         needs = self.plugin, self.index, self.setting, self.mapping, self.authentication
         return any(self._affects(*release) for release in running) and all(
@@ -48,7 +49,7 @@ class KnownFault:
 
 
 def faults_of(engine: EngineKind, version: Version) -> tuple[KnownFault, ...]:
-    """Return the known faults of this target, in the order of the file."""
+    """Return the known issues of the target version, in file order."""
     return tuple(one for one in _all() if one.engine is engine and one.target[0] <= version < one.target[1])
 
 

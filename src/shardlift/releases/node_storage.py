@@ -1,4 +1,4 @@
-"""What a node's settings imply for rollback data and rehearsals. All installation types use these decisions."""
+"""The effect of a node's storage settings on rollback data and rehearsals, shared by all installation types."""
 
 from __future__ import annotations
 

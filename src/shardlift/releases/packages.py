@@ -1,4 +1,4 @@
-"""Which package an engine comes from: its vendor's, or that of a product that brings its own engine."""
+"""Detection of the package that provides an engine: the vendor's own, or that of a product that bundles it."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ _LAST_OSS = Version(7, 10, 2)  # the last release that also exists without X-Pac
 
 @dataclass(frozen=True, slots=True)
 class Product:
-    """A product with an engine inside. Its package, its unit and its folder are all called `package`.
+    """A product that bundles an engine. `package` is the name of its package, systemd unit and directory.
 
-    `config`: the folder with the engine's files; empty if the product writes them anew at each start.
+    `config` is the engine's configuration directory, or empty if the product regenerates the files at each start.
     """
 
     name: str
@@ -24,7 +24,7 @@ class Product:
     guide: str
 
 
-# https://github.com/wazuh/wazuh-indexer, distribution/packages. Its nodes may say `rpm` on Debian and in containers.
+# https://github.com/wazuh/wazuh-indexer, distribution/packages. Its nodes may report `rpm` on Debian and in containers.
 WAZUH = Product(
     "the Wazuh indexer",
     "Wazuh",
@@ -32,7 +32,7 @@ WAZUH = Product(
     "/etc/wazuh-indexer",
     "https://documentation.wazuh.com/current/upgrade-guide/upgrading-central-components.html",
 )
-# https://github.com/Graylog2/fpm-recipes, recipes/graylog-datanode. It starts an archive of OpenSearch in `dist/`.
+# https://github.com/Graylog2/fpm-recipes, recipes/graylog-datanode. It runs an OpenSearch archive from `dist/`.
 DATA_NODE = Product(
     "Graylog's Data Node",
     "Graylog",
@@ -43,33 +43,36 @@ DATA_NODE = Product(
 
 
 def product_at(home: str) -> Product | None:
-    """Return the product that keeps its engine in this folder. The folder of an archive ends with a version."""
+    """Return the product that owns the engine's home directory, or None.
+
+    Path components are matched by prefix, because an archive's directory name ends with a version.
+    """
     parts = PurePosixPath(home).parts
     return next((one for one in (WAZUH, DATA_NODE) if any(part.startswith(one.package) for part in parts)), None)
 
 
 def is_packaged(node: NodeSeen) -> bool:
-    """Return whether the node runs from a deb or rpm of the engine's vendor.
+    """Return whether the node runs from the engine vendor's deb or rpm package.
 
-    Who packs the engine anew keeps its word for the kind of build, but not its folder.
+    A repackaged engine reports the same build type, but uses a different directory.
     """
     home = PurePosixPath("/usr/share", node.engine)
     return node.installed_as in {"deb", "rpm"} and PurePosixPath(node.home or home) == home
 
 
 def vendor_package(node: NodeSeen, version: Version) -> str:
-    """Return the name of the vendor's package that has this version for the node."""
+    """Return the name of the vendor's package that provides this version for the node."""
     oss = node.engine is EngineKind.ELASTICSEARCH and node.flavor == "oss" and version <= _LAST_OSS
     return f"{node.engine}-oss" if oss else str(node.engine)
 
 
 def unit_of(node: NodeSeen) -> str | None:
-    """Return the unit that the node's package brings. None if only its operator knows what starts the node."""
+    """Return the systemd unit that the node's package installs, or None if it is unknown."""
     product = product_at(node.home)
     return product.package if product else str(node.engine) if is_packaged(node) else None
 
 
 def config_of(node: NodeSeen) -> str | None:
-    """Return the folder in which the node's package keeps the files that operators edit. None if that is unknown."""
+    """Return the editable configuration directory of the node's package, or None if it is unknown."""
     product = product_at(node.home)
     return product.config or None if product else f"/etc/{node.engine}" if is_packaged(node) else None

@@ -1,4 +1,4 @@
-"""Releases without an archive in the catalogue. Adopted hosts can install them from their own package sources."""
+"""Images for releases that have no archive in the catalog. Adopted hosts install them from package repositories."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ _REFERENCE = re.compile(r"(elasticsearch|opensearch):(\d+(?:\.\d+){0,2}|latest)"
 
 
 def plain_release(reference: str) -> Image | None:
-    """Return the release `engine:major.minor.patch` as an image whose id is this reference, None for another text."""
+    """Convert `engine:major.minor.patch` to an image with that reference as its ID. Return None for other input."""
     found = _REFERENCE.fullmatch(reference)
-    if found is None or found[2].count(".") != 2:  # noqa: PLR2004  (a whole version)
+    if found is None or found[2].count(".") != 2:  # noqa: PLR2004  (a full version)
         return None
     engine, version = EngineKind(found[1]), Version.parse(found[2])
     low, high = java_range(engine, version)
@@ -27,9 +27,9 @@ def plain_release(reference: str) -> Image | None:
 
 
 def host_release(reference: str, images: Iterable[Image]) -> Image | None:
-    """Return the release that a reference means, from `images` if they have it. None if it is no reference.
+    """Resolve a release reference to an image, preferring one in `images`. Return None if it cannot be resolved.
 
-    A shorter version, or `latest`, means the newest release that Shardlift has heard of.
+    A partial version, or `latest`, selects the newest known release that matches.
     """
     found = _REFERENCE.fullmatch(reference)
     if found is None:

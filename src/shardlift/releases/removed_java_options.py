@@ -1,4 +1,4 @@
-"""Java options that newer releases of Java refuse."""
+"""JVM options that newer Java releases reject."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ _FLAG = re.compile(r"-XX:[+-]?(\w+)")
 
 
 def refuses(java: int, option: str) -> bool:
-    """Return whether this feature release of Java ends at once because of the option. False if we do not know."""
+    """Return whether the option makes this Java feature release exit at startup. Return False if unknown."""
     flag = _FLAG.match(option)
     return java >= _first_refusals().get(flag[1] if flag else option, java + 1)
 

@@ -1,4 +1,4 @@
-"""Settings that newer releases no longer know: one list for rules and for nodes' configuration files."""
+"""Settings that newer releases have removed, as used by the rules and for translating configuration files."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from shardlift.releases.data import tables, versions
 
 @dataclass(frozen=True, slots=True)
 class RemovedSetting:
-    """One name of removed_settings.toml, which explains the fields and the forms of names."""
+    """A setting in removed_settings.toml. See that file for the fields and the name syntax."""
 
     name: str
     gone: Mapping[EngineKind, Version]
@@ -36,7 +36,7 @@ class RemovedSetting:
         return engine in self.gone and version >= self.gone[engine] and (self.back is None or version < self.back)
 
     def renamed(self, key: str) -> str:
-        """Return the new name of a key that matches, or the key itself if it has none."""
+        """Return the new name for a matching key, or the key itself if the setting was not renamed."""
         found = _pattern(self.name).fullmatch(key)
         if self.new is None or found is None:
             return key
@@ -53,12 +53,12 @@ def _pattern(name: str) -> re.Pattern[str]:
 
 
 def removed_in(key: str, engine: EngineKind, version: Version) -> RemovedSetting | None:
-    """Return the entry of a setting that this release does not know. None if the release knows it, or we do not."""
+    """Return the entry for a setting that this release has removed, or None if it is supported or not listed."""
     return next((one for one in _gone(engine, version) if one.matches(key)), None)
 
 
 def removed_with(key: str, value: str, engine: EngineKind, version: Version) -> RemovedSetting | None:
-    """Return the entry for this very value, or else `removed_in`."""
+    """Return the removal entry for this exact key and value, falling back to the entry for the key alone."""
     return removed_in(f"{key}: {value}", engine, version) or removed_in(key, engine, version)
 
 
@@ -69,7 +69,7 @@ def _gone(engine: EngineKind, version: Version) -> tuple[RemovedSetting, ...]:
 
 @cache
 def all_removed() -> tuple[RemovedSetting, ...]:
-    """Return all names in the order of the file. The first one that fits counts."""
+    """Return all removed settings in file order. The first match takes precedence."""
     return tuple(entry for table in tables("removed_settings.toml", "setting") for entry in _entries(table))
 
 

@@ -1,1 +1,1 @@
-"""Reads queries in the formats in which operators have them."""
+"""Parsers for the supported query file formats."""

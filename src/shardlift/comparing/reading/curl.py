@@ -1,4 +1,4 @@
-"""Reads the arguments of a curl command."""
+"""A parser for curl command lines."""
 
 from __future__ import annotations
 
@@ -25,7 +25,10 @@ Options = Sequence[tuple[str, Word]]
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """`url`: starts with a scheme or a variable. `problem`: why the body is unknown."""
+    """A request parsed from a curl command.
+
+    `url` starts with a scheme or a variable. `problem` is the reason why the body is unknown.
+    """
 
     method: str
     url: str
@@ -34,7 +37,7 @@ class Request:
 
 
 def parse_curl(words: Sequence[Word], standard_input: Word | None) -> list[Request]:
-    """Return a request for each URL. The first word is the program."""
+    """Parse a curl command line, including the program name, into one request per URL."""
     if words[0].text.endswith(".exe"):
         words = [*map(_mark_windows_variables, words)]
     options = [*_list_options(words[1:])]
@@ -44,7 +47,7 @@ def parse_curl(words: Sequence[Word], standard_input: Word | None) -> list[Reque
         or [word for word in candidates if "/" in word.text or ":" in word.text][:1]
         or [word for word in candidates if word.expands][:1]
     )
-    if urls[1:]:  # options after `--next` apply only to some of them
+    if urls[1:]:  # options after `--next` apply only to some of the URLs
         return [Request("GET", _add_scheme(url), problem=Skip.OTHER_COMMAND) for url in urls]
     requests = [_build_request(_add_scheme(url), options, standard_input) for url in urls]
     if requests and not requests[0].body and candidates[-1].expands and candidates[-1] is not urls[0]:

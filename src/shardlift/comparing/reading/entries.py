@@ -1,4 +1,4 @@
-"""The parts of a query file, and the reasons to skip one."""
+"""The entry types of a query file, and the reasons for skipping an entry."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from enum import StrEnum
 from typing import Any
 
 FILE_BYTES_MAX = 700 << 10
-"""The limit for a file, without its slow log entries."""
+"""The maximum size of a query file, excluding slow log entries."""
 _DEPTH_MAX = 150  # the engines allow 30 nested `bool` queries, with three levels each
 
 
 class Skip(StrEnum):
-    """Why an entry is not used. No reason repeats a word of the file."""
+    """The reason why an entry is skipped. A reason never quotes the file's content."""
 
     NOT_A_SEARCH = "not a search"
     OTHER_BODY = "body of a request that is not a search"
@@ -38,18 +38,18 @@ class Skip(StrEnum):
 
 
 HARMLESS = frozenset({Skip.NOT_A_SEARCH, Skip.OTHER_BODY, Skip.OTHER_LOG, Skip.DIRECTIVE, Skip.SHELL, Skip.SAME_SHAPE})
-"""Any other reason may hide a query that the operator wanted to compare."""
+"""The skip reasons that cannot hide a query that the operator wanted to compare."""
 
 
 class JsonObject(dict[str, Any]):
-    """A JSON object that knows the line on which it starts."""
+    """A JSON object that records the line on which it starts."""
 
     line = 0
 
 
 @dataclass(frozen=True, slots=True)
 class Value:
-    """Parsed JSON, or the `problem` with it."""
+    """A parsed JSON value, or the reason (`problem`) why it cannot be used."""
 
     line: int
     value: Any = None
@@ -58,7 +58,7 @@ class Value:
 
 @dataclass(frozen=True, slots=True)
 class RequestLine:
-    """`bodies`: None if the body, if any, is among the entries that follow."""
+    """An HTTP method and target. `bodies` is None if any body must be read from the following entries."""
 
     line: int
     method: str
@@ -73,7 +73,7 @@ class Skipped:
 
 
 def parse_json(text: str, line: int, object_lines: Sequence[int] = ()) -> Value:
-    """Parse one value. `object_lines`: where each object starts, in the order in which they end."""
+    """Parse one JSON value. `object_lines` lists the start line of each object, in the order in which they close."""
     lines = iter(object_lines)
 
     def locate(pairs: list[tuple[str, Any]]) -> JsonObject:

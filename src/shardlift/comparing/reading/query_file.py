@@ -1,4 +1,4 @@
-"""Turns the entries of a query file into queries. Each entry is either used or listed with its reason."""
+"""Conversion of query file entries to queries. Each entry is either used or listed with a skip reason."""
 
 from __future__ import annotations
 
@@ -39,14 +39,17 @@ _ANY_INDEX = Query(Origin.FILE, (), {})
 
 @dataclass(slots=True)
 class QueryFile:
-    """`skipped`: the first line of each unused entry, and the reason. Several entries can share a line."""
+    """A parsed query file.
+
+    `skipped` lists the first line and skip reason of each unused entry. Several entries can share a line.
+    """
 
     queries: list[Query] = field(default_factory=list)
     skipped: list[tuple[int, Skip]] = field(default_factory=list)
 
     @classmethod
     def of(cls, text: str, gaps: Mapping[int, int] | None = None) -> QueryFile:
-        """`gaps`: as `LogSampler` has them, so that the line numbers are those of the original file."""
+        """Parse a query file. `gaps` comes from `LogSampler` and restores the line numbers of the original file."""
         found = cls()
         found._read_entries(deque(scan(text)), _ANY_INDEX)
         ordered = sorted((gaps or {}).items())

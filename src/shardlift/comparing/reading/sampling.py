@@ -1,4 +1,4 @@
-"""Reduces a file of any size to what a comparison needs. Only log lines are ever dropped."""
+"""Sampling that reduces a query file of any size to what a comparison needs. Only log lines are dropped."""
 
 from __future__ import annotations
 
@@ -17,7 +17,10 @@ _QUERIES_MAX, _PER_SHAPE, _LINES_LISTED = 1000, 3, 100
 
 
 def join_log_entries(lines: Iterable[tuple[str, int]]) -> Iterator[tuple[str, int]]:
-    """Join the lines of each pretty-printed log entry, as `jq .` prints it. Each line comes with its size."""
+    """Join the lines of each pretty-printed log entry, as printed by `jq .`.
+
+    Each item is a line and its size in bytes.
+    """
     block: list[tuple[str, int]] = []
     block_bytes = 0
     for text, size_bytes in lines:
@@ -44,7 +47,10 @@ def _to_one_line(text: str) -> str:
 
 @dataclass(slots=True)
 class LogSampler:
-    """Takes the lines of a file in order. `gaps`: how many lines were dropped before each kept line, if any."""
+    """A streaming sampler for the lines of a query file.
+
+    `gaps` counts the lines that were dropped before each kept line.
+    """
 
     kept: list[str] = field(default_factory=list)
     gaps: Counter[int] = field(default_factory=Counter)
@@ -57,10 +63,10 @@ class LogSampler:
     _first_lines: defaultdict[Skip, list[str]] = field(default_factory=lambda: defaultdict(list))
 
     def add(self, text: str) -> bool:
-        """Keep or count the next line, or the lines of one log entry. Return whether it is a log entry."""
+        """Process the next line or multi-line log entry, and return whether it is a log entry."""
         first, self._lines = self._lines + 1, self._lines + 1 + text.count("\n")
         entry = parse_log_line(line := _to_one_line(text), first)
-        # A document can look like a log entry. Without it, its write request would take the next entry as its body.
+        # A document can resemble a log entry. If it were dropped, its write request would consume the next entry.
         is_document = entry is Skip.OTHER_LOG and self._may_be_document and line.startswith("{")
         self._may_be_document = entry is None if line.strip() else self._may_be_document
         entry = None if is_document else entry
@@ -80,7 +86,10 @@ class LogSampler:
         return [Omitted(reason, count, tuple(self._first_lines[reason])) for reason, count in self._counts.items()]
 
     def _admit(self, query: Query, size_bytes: int) -> Skip | None:
-        """The second half of the sample is reserved for new shapes."""
+        """Add the query to the sample, or return the reason for skipping it.
+
+        The second half of the sample is reserved for new query shapes.
+        """
         key = hashlib.sha256(shape_key(query).encode()).digest()
         similar = self._shapes.get(key, [])
         used = max((self._queries + 1) / _QUERIES_MAX, (self._bytes + size_bytes) / SAMPLE_BYTES_MAX)

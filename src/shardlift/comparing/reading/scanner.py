@@ -1,4 +1,7 @@
-"""Splits a query file into request lines, JSON values and slow log entries. An invalid entry never hides the next."""
+"""A scanner that splits a query file into request lines, JSON values and slow log entries.
+
+An invalid entry never prevents the next one from being read.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +26,7 @@ _UNINDENTED = re.compile(r'\n[^\s"}\],]')
 _PARAMETERS = re.compile(r"\n[ \t]{0,80}([?&][^\n]*)")
 _HTTP_HEADER = re.compile(r"\n[ \t]{0,80}(?:[A-Za-z][\w-]{0,80}:(?!\[)|#(?!##)|//)[^\n]*")
 _DEFINITION = re.compile(r"@([\w.-]{1,80}) {0,9}=([^\n]*)")
-_RESPONSE_HANDLER = re.compile(r"(?:>>!?|<>) [^\n]*|[<>] \{%(?:[^%{]|%(?!\})|\{(?!%))*%\}")  # of JetBrains IDEs
+_RESPONSE_HANDLER = re.compile(r"(?:>>!?|<>) [^\n]*|[<>] \{%(?:[^%{]|%(?!\})|\{(?!%))*%\}")  # JetBrains syntax
 _VARIABLE = re.compile(r"\{\{ ?([\w.-]{1,80}) ?\}\}")
 _JINJA_DEFAULT = re.compile(r"\{\{ ?\w{1,80} ?\| ?default ?\(([^()\n]{0,200})\)( ?\| ?tojson)?[ |a-z]{0,30}\}\}")
 _OUTLINE = frozenset({'"operation-type"', '"method"', '"path"'})
@@ -38,13 +41,13 @@ _BLOCK_COMMENTS = {"/*": "*/", "{#": "#}"}
 
 
 def scan(text: str) -> Iterator[Entry]:
-    """Yield the entries. Only blank lines, comments, separators and variable definitions belong to none."""
+    """Yield the entries of a query file, ignoring only blank lines, comments, separators and variable definitions."""
     text = text.removeprefix("\ufeff").replace("\r\n", "\n").replace("\r", "\n")
     return _Scanner(_JINJA_DEFAULT.sub(_render_default, text)).entries()
 
 
 def scan_body(text: str, line: int) -> list[Value]:
-    """Return the values in the body of a request. All get the line of the request."""
+    """Parse the JSON values in a request body, assigning the request's line number to each."""
     scanner, values = _Scanner(text), []
     while scanner.skip_to_entry():
         found = scanner.read_value()
@@ -53,7 +56,7 @@ def scan_body(text: str, line: int) -> list[Value]:
 
 
 def _render_default(found: re.Match[str]) -> str:
-    """Rally and OpenSearch Benchmark use the default unless a run overrides it."""
+    """Render a Jinja expression as its default, which Rally and OpenSearch Benchmark use unless it is overridden."""
     return found[1].replace("'", '"') if found[2] else found[1].strip("'\"")
 
 
@@ -63,7 +66,7 @@ def _convert_request(request: Request, line: int) -> RequestLine:
 
 
 def _outline_operation(tokens: Sequence[str]) -> dict[str, str] | None:
-    """Return the type, method and path of one templated benchmark operation. They show whether it can be a search."""
+    """Extract the type, method and path of a templated benchmark operation, to determine whether it can be a search."""
     depth, fields = 0, []
     for key, colon, value in zip(tokens, tokens[1:], tokens[2:], strict=False):
         depth += (key in {"{", "["}) - (key in {"}", "]"})
@@ -113,7 +116,7 @@ class _Scanner:
                 yield Skipped(line, Skip.UNRECOGNIZED)
 
     def skip_to_entry(self) -> bool:
-        """Return whether there is another one."""
+        """Advance to the next entry. Return False at the end of the text."""
         self._skip_comments()
         while self.text.startswith(("\n", ","), self.position):
             self._advance(self.position + 1)
@@ -121,7 +124,7 @@ class _Scanner:
         return self.position < len(self.text)
 
     def read_value(self) -> Value:
-        """An unclosed value is read again, and then ends at the first line that is not indented."""
+        """Read one JSON value. If it is never closed, read it again only up to the first unindented line."""
         start, line = self.position, self.line
         value, is_closed = self._read_tokens()
         if is_closed or self.position <= self._reread_until:

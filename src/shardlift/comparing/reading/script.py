@@ -1,4 +1,4 @@
-"""Decides which commands of a shell script are requests, which may hide a search, and which are harmless."""
+"""Classification of shell script commands as requests, possible searches, or harmless commands."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ class Script:
         return self._has_started or bool(_CURL.search(self.text, position, self._find_line_end(position)))
 
     def read_line(self, position: int, end: int) -> tuple[list[ShellEntry], int]:
-        """Return the entries of a logical line, and where it ends. It reaches no further than `end`."""
+        """Parse one logical line, stopping at `end` at the latest. Return its entries and its end position."""
         parser = ShellParser(self.text, position, end, self._variables)
         try:
             commands = parser.parse_line()
@@ -72,7 +72,10 @@ class Script:
 
 
 def _classify(command: Command) -> Iterator[Request | Skip]:
-    """Yield nothing for a harmless command. curl can follow a wrapper such as `docker exec`."""
+    """Yield the requests or the skip reason for a command, or nothing if it is harmless.
+
+    curl can follow a wrapper such as `docker exec`.
+    """
     words = [*dropwhile(lambda word: word.text in KEYWORDS or ASSIGNMENT.match(word.text), command.words)]
     texts = [word.text for word in words]
     if not texts or texts[0] in _PRINTERS or texts[0] in DECLARATIONS:
@@ -90,5 +93,5 @@ def _classify(command: Command) -> Iterator[Request | Skip]:
 
 
 def _is_batch(wrappers: Sequence[str]) -> bool:
-    """Return whether a wrapper replaces parts of the arguments."""
+    """Return whether the command runs under a wrapper that substitutes arguments, such as `xargs`."""
     return "xargs" in wrappers or "parallel" in wrappers

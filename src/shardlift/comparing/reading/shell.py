@@ -1,4 +1,7 @@
-"""Splits shell syntax into simple commands. `shlex` cannot tell where a command ends, or what the shell expands."""
+"""A parser that splits shell syntax into simple commands.
+
+`shlex` is not enough, because it cannot tell where a command ends or what the shell expands.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +26,7 @@ _EXPANSIONS = (
 )
 _UNQUOTED = re.compile(
     r"(?P<space>[ \t]+)"
-    r"|(?P<continuation>[\\^`][ \t]{0,20}(?:\n|\Z))"  # also those of cmd.exe and PowerShell
+    r"|(?P<continuation>[\\^`][ \t]{0,20}(?:\n|\Z))"  # includes cmd.exe and PowerShell syntax
     r"|(?P<list>[<>]\(|(?<==)\()"
     r"|(?P<redirection>(?:(?<!\S)\d)?(?:<<[<-]?|[<>]&|>[>|]?|<)|&>>?)"
     r"|(?P<separator>&&|\|[|&]?|&(?!\w)|[;()\n])"
@@ -50,7 +53,7 @@ class UnclosedError(ValueError):
 
 @dataclass(frozen=True, slots=True)
 class Word:
-    """`expands`: a part of the word is unknown. The text has `${NAME}` in its place."""
+    """A shell word. If `expands` is set, part of it is unknown and appears as `${NAME}` in `text`."""
 
     text: str
     expands: bool = False
@@ -59,7 +62,10 @@ class Word:
 
 @dataclass(slots=True)
 class Command:
-    """`position`: of its first word. `standard_input`: its here-document or here-string."""
+    """A simple shell command.
+
+    `position` is the offset of its first word. `standard_input` is its here-document or here-string.
+    """
 
     position: int = 0
     words: list[Word] = field(default_factory=list)
@@ -68,7 +74,10 @@ class Command:
 
 @dataclass(slots=True)
 class ShellParser:
-    """Parses `text[position:end]`. `variables`: the values so far, None if unknown. Assignments update it."""
+    """A shell parser for `text[position:end]`.
+
+    `variables` holds the current values, with None for an unknown one. Assignments update it in place.
+    """
 
     text: str
     position: int
@@ -79,7 +88,7 @@ class ShellParser:
     _here_documents: list[tuple[Command, Word, bool]] = field(default_factory=list)
 
     def parse_line(self) -> list[Command]:
-        """Return the commands up to the end of the logical line, including nested ones. Raises UnclosedError."""
+        """Return the commands up to the end of the logical line, including nested ones. May raise UnclosedError."""
         previous = ""
         while True:
             command, separator = self._read_command()
@@ -177,7 +186,10 @@ class ShellParser:
                 self.position, self.end = after
 
     def _assign(self, words: Sequence[Word]) -> None:
-        """Record assignments. A variable that gets different values is unknown, because branches are not followed."""
+        """Record variable assignments.
+
+        A variable that is assigned different values becomes unknown, because branches are not evaluated.
+        """
         rest = [*dropwhile(lambda word: word.text in KEYWORDS, words)]
         program = next((word.text for word in rest if not ASSIGNMENT.match(word.text)), None)
         if program in _SETTERS:

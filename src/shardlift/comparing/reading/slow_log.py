@@ -1,4 +1,4 @@
-"""Reads one entry of a search slow log, in the text and JSON layouts of both engines and of log collectors."""
+"""A parser for search slow log entries, in the text and JSON layouts of both engines and of log collectors."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from shardlift.model.comparison import Origin, Query
 _TEXT_LINE = re.compile(r"\[\d{4}-\d\d-\d\d[T ]\d\d:\d\d")
 _JSON_LINE = re.compile(r'\{ ?"(?:@timestamp|type|timestamp)": ?".{0,200}"(?:log\.)?level": ?"')
 _DOCKER_LINE = '{"log":'
-# What `grep`, syslog, `kubectl logs` or Docker puts before a line. It is no comment, request or command.
+# The prefix that `grep`, syslog, `kubectl logs` or Docker adds to a line. Excludes comments, requests and commands.
 _PREFIX = re.compile(
     r"(?!\s|#|//|(?i:GET|POST|PUT|DELETE|HEAD|PATCH) )(?:(?!curl)[^{\"'$]){1,300}?"
     r"(?=(?<!\[)\{|\[\d{4}-[\dT:,.+Z -]{10,30}\]\[[A-Z])"
@@ -24,7 +24,7 @@ _SEARCH_LOGGER = re.compile(r"(?:i\.s\.s|search\.slowlog)\.(?:query|fetch)|searc
 _WRAPPERS = ("log", "message", "MESSAGE", "@message")
 _WRAPPERS_MAX = 2
 _SHARD = re.compile(r"\[([^\s\[\]]{1,255})\]\[\d{1,9}\]")
-_INDICES = re.compile(r"indices\[{1,2}([^\[\]]{0,4000})\]")  # of OpenSearch's request slow log
+_INDICES = re.compile(r"indices\[{1,2}([^\[\]]{0,4000})\]")  # in OpenSearch's request slow log
 _ECS_PREFIX = "elasticsearch.slowlog."
 _SOURCE = " source["
 _QUOTED = re.compile(r'"(?:[^"\\]|\\.)*"')
@@ -32,7 +32,7 @@ _DECODER = json.JSONDecoder(strict=False)
 
 
 def parse_log_line(text: str, line: int, depth: int = 0) -> Query | Skip | None:
-    """Return the search, or why this log line has none. None: it is not a log line."""
+    """Parse a log line into a query or a skip reason. Return None if the text is not a log line."""
     entry = text[prefix.end() :] if (prefix := _PREFIX.match(text)) else text
     if (found := _parse_json_line(entry, line, depth)) is not None:
         return found
@@ -44,7 +44,10 @@ def parse_log_line(text: str, line: int, depth: int = 0) -> Query | Skip | None:
 
 
 def parse_log_record(record: object, line: int, depth: int = 0) -> Query | Skip | None:
-    """Return the search of a JSON log entry, or why it has none. None: it is no slow log entry, and contains none."""
+    """Parse a JSON log record into a query or a skip reason.
+
+    Return None if it neither is nor wraps a slow log entry.
+    """
     if not isinstance(record, dict):
         return None
     fields = {key.removeprefix(_ECS_PREFIX): one for key, one in record.items()}

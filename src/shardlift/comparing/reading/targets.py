@@ -1,4 +1,4 @@
-"""Decides from method and URL whether a request is a query. Only the listed endpoints, which never write, are."""
+"""Classification of requests by method and URL. Only the listed read-only endpoints count as queries."""
 
 from __future__ import annotations
 
@@ -34,7 +34,6 @@ _DOCUMENT_WRITES = frozenset({"_doc", "_create", "_update"})
 
 
 def mentions_search(text: str) -> bool:
-    """Return whether the text contains the name of a search API."""
     return bool(_SEARCH_API.search(text))
 
 
@@ -61,7 +60,7 @@ class Target:
         return self.method in {"PUT", "POST"} and not _DOCUMENT_WRITES.isdisjoint(self.path)
 
     def to_query(self, line: int) -> Query | Skip:
-        """Return the query without its body."""
+        """Convert the target to a query with an empty body, or return the reason for skipping it."""
         if self.method not in {"GET", "POST"}:
             return Skip.NOT_A_SEARCH
         if self.path[:2] == ("_ingest", "pipeline") and self.path[-1] == "_simulate" and not self.path[4:]:
@@ -81,12 +80,12 @@ class Target:
             return Skip.NOT_A_SEARCH if self.path[0].startswith("_") else Skip.OTHER_PATH
         if has_path_variable(last) and not any(one.startswith("_") and one != "_all" for one in self.path[:-1]):
             return Skip.VARIABLE
-        proxied = self.params.get("path", "")  # by the console of Kibana or Dashboards
+        proxied = self.params.get("path", "")  # set by the Kibana or Dashboards console
         return Skip.OTHER_PATH if mentions_search(last) or mentions_search(proxied) else Skip.NOT_A_SEARCH
 
 
 def _remove_host(url: str) -> str:
-    """Return the path and the parameters. A leading variable stays if it may contain the index."""
+    """Strip the scheme and host from a URL. A leading variable is kept if it may contain the index name."""
     if host := _HOST.match(url):
         return url[host.end() :]
     if not (base := _BASE.match(url)) or "index" in base[0].lower():

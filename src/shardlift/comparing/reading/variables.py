@@ -1,4 +1,4 @@
-"""Finds the variables that a query file leaves unresolved. The user's client would not send them literally."""
+"""Detection of unresolved variables in a query file, which the user's client would not send literally."""
 
 from __future__ import annotations
 
@@ -8,9 +8,9 @@ from typing import Any
 from shardlift.model.comparison import Query
 
 VALUE_MAX = 200
-"""A longer value stays unresolved, so that a small file cannot expand into a huge one."""
+"""The maximum length of a resolved variable value, so that a small file cannot expand into a huge one."""
 PLACEHOLDER = r"\{\{[^{}\n]{1,200}\}\}|\$\{[\w.-]{1,80}\}"
-"""Those of `.http` files and Jinja, and those of the Kibana console and the shell."""
+"""The placeholder syntax of `.http` files, Jinja, the Kibana console and the shell."""
 
 _PLACEHOLDER = re.compile(PLACEHOLDER)
 _IN_PATH = re.compile(r"\{\{|\$[\w{(]")
@@ -21,7 +21,7 @@ def has_path_variable(text: str) -> bool:
 
 
 def has_variable(query: Query) -> bool:
-    """Return whether the URL or the body has a variable, apart from the Mustache that the engine renders."""
+    """Return whether the URL or body contains a variable, ignoring Mustache templates that the engine renders."""
     if any(map(has_path_variable, (*query.indices, *query.endpoint))):
         return True
     rendered = {"template": {"source", "inline"}, "_simulate": {"pipeline"}}.get(query.endpoint[-1], set())

@@ -1,1 +1,1 @@
-"""What Shardlift tells a person to do: remedies, commands and the runbook. Pure."""
+"""Instructions for operators: remedies, commands and the runbook."""

@@ -1,4 +1,4 @@
-"""Findings about shard copies that cannot move: by our model of allocation, and by the engine's own answer."""
+"""Findings about shard copies that cannot be relocated, according to the allocation model or the engine."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from shardlift.text.remedy import advise
 RULE = "drain_can_end"
 _FINDINGS_MAX = 20
 _SHARDS_MAX = 10
-# Findings with full details, for copies that block an evacuation and for the others. The rest is only counted.
+# The limit on detailed entries, applied separately to blocking and non-blocking copies. The rest are only counted.
 _ENTRIES_MAX = 100
 # If several deciders object, the finding names the one that an operator can satisfy most easily.
 _EASIEST = (
@@ -45,9 +45,10 @@ class _Entry:
 
 
 class Obstacles:
-    """Groups copies that cannot move by index, node and decider, so that even a hundred thousand make few findings.
+    """Shard copies that cannot be relocated, grouped by index, node and decider.
 
-    `unlisted`: the number of copies without full details, by whether they block the evacuation.
+    Grouping keeps the number of findings small, even for 100,000 copies. `unlisted` counts the copies without details,
+    keyed by whether they block the evacuation.
     """
 
     def __init__(self, state: State) -> None:
@@ -59,7 +60,7 @@ class Obstacles:
 
     def add(self, copy: Copy, place: Place, *, held: bool) -> None:
         index = copy.group.index.name
-        # One answer is enough for all primaries, or all replicas, of an index on a node.
+        # One result covers all primaries, or all replicas, of an index on a node.
         alike = (index, place.name, held, copy.primary)
         decider = self._known.get(alike)
         if decider is None and self._detailed[held] >= _ENTRIES_MAX:
@@ -76,12 +77,12 @@ class Obstacles:
             entry.shards.append(copy.group.shard)
 
     def _ask(self, copy: Copy) -> list[tuple[Decision, ...]]:
-        """Return the objections to the copy, for each open node."""
+        """Return the deciders' objections to the copy, for each node that accepts shards."""
         places = [place for place in self._state.places.values() if place.open and place.holds_data]
         return [said for place in places if (said := objections(self._state, copy, place))]
 
     def stuck(self) -> tuple[Stuck, ...]:
-        """Return all groups in the order of their first copy. Those that block the evacuation come first."""
+        """Return the groups that block the evacuation, followed by the others, each in insertion order."""
         found = [
             Stuck(index, node, decider, held, entry.copies, tuple(entry.shards), entry.decisions)
             for (index, node, decider, held), entry in self._entries.items()
@@ -90,19 +91,19 @@ class Obstacles:
 
 
 def _chief(said: list[tuple[Decision, ...]]) -> str:
-    """Return the decider to satisfy first: the only objection on most nodes, or else an objection on most nodes."""
+    """Choose the decider to report: the one that is the sole objector on most nodes, or else objects on most nodes."""
     alone = Counter(decisions[0].decider for decisions in said if len(decisions) == 1)
     all_of = Counter(decision.decider for decisions in said for decision in decisions)
 
     def rank(decider: str) -> tuple[bool, int, int, int]:
-        # Other copies of the shard are the reason only if there is no other reason.
+        # Report `same_shard` only if no other decider objects.
         return decider != "same_shard", alone[decider], all_of[decider], -_EASIEST.index(decider)
 
     return max(all_of, key=rank, default="no_node")
 
 
 def _summary(said: list[tuple[Decision, ...]]) -> tuple[Decision, ...]:
-    """Return one objection of each decider, with the number of nodes."""
+    """Return one example objection per decider, with the number of nodes that it applies to."""
     by_decider: dict[str, list[Decision]] = defaultdict(list)
     for decisions in said:
         for decision in decisions:
@@ -114,7 +115,7 @@ def _summary(said: list[tuple[Decision, ...]]) -> tuple[Decision, ...]:
 
 
 def held_findings(rule_input: RuleInput, state: State, place: Place, copies: Iterable[Copy]) -> tuple[Finding, ...]:
-    """Return the first twenty findings about copies that cannot leave the node, one for each index and decider."""
+    """Return up to 20 findings about copies that cannot leave the node, one per index and decider."""
     obstacles = Obstacles(state)
     for copy in copies:
         obstacles.add(copy, place, held=copy.last)
@@ -124,10 +125,11 @@ def held_findings(rule_input: RuleInput, state: State, place: Place, copies: Ite
 def stuck_findings(
     rule_input: RuleInput, forecast: Forecast, refused: Collection[str] = (), canary: str | None = None
 ) -> tuple[Finding, ...]:
-    """Return a finding for each index, node and decider. One more finding counts those after the first twenty.
+    """Return a finding per index, node and decider for copies that cannot move. Those after the first 20 are
+    summarized.
 
-    `refused`: indices that a rule blocks already. No warning calls their copies harmless. `canary`: the node that takes
-    no copies until someone approves it.
+    `refused`: indices that a rule already blocks, so that no warning describes their copies as harmless.
+    `canary`: the node that receives no copies until an operator approves it.
     """
     stuck = [one for one in forecast.stuck if one.held or one.index not in refused]
     stuck.sort(key=lambda one: (not one.held, one.node != canary))
@@ -186,9 +188,9 @@ def _finding(rule_input: RuleInput, stuck: Stuck, *, of_canary: bool = False) ->
 
 
 def refused_findings(rule_input: RuleInput, verdicts: Iterable[MoveVerdict]) -> tuple[Finding, ...]:
-    """Return the engine's objections to the planned moves off the first node, one for each index and decider.
+    """Return findings for planned moves off the first node that the engine rejects, one per index and decider.
 
-    The engine checks only the planned target of each move, but it knows more than our model.
+    The engine checks only the planned target of each move, but it has more information than the allocation model.
     """
     refused: dict[tuple[str, str, bool], list[MoveVerdict]] = defaultdict(list)
     for one in verdicts:
@@ -213,7 +215,7 @@ def refused_findings(rule_input: RuleInput, verdicts: Iterable[MoveVerdict]) -> 
 
 
 def stalled_findings(rule_input: RuleInput, source: str, explained: Iterable[Explanation]) -> tuple[Finding, ...]:
-    """Return the copies that the engine lets move to no other node, one finding for each index and decider."""
+    """Return findings for copies that the engine cannot relocate to any node, one per index and decider."""
     stalled: dict[tuple[str, str], list[Explanation]] = defaultdict(list)
     for one in explained:
         said = {d.decider for d in one.decisions if d.verdict == "NO" and d.node != source}
@@ -239,7 +241,7 @@ def stalled_findings(rule_input: RuleInput, source: str, explained: Iterable[Exp
 
 
 def not_asked_finding(rule_input: RuleInput, reason: str) -> Finding:
-    """Return the warning that only our model, not the engine, has checked the first moves."""
+    """Return a warning that the first moves were checked only by the allocation model, not by the engine."""
     return warns(
         rule_input.cluster.name,
         reason="the engine did not report whether it would accept the first relocations",

@@ -1,4 +1,4 @@
-"""The shell commands with which an operator upgrades a node on its host. Pure."""
+"""Shell commands and instructions for upgrading a node manually on its host."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from shardlift.releases.packages import is_packaged, product_at, unit_of, vendor
 from shardlift.text.printed import command, named
 from shardlift.text.remedy import advise, join_remedies
 
-# Plugins of the engine's makers, which have one file for each release.
+# The vendors' official plugins, which have one file per release.
 _PLUGIN = re.compile(r"(analysis|discovery|ingest|mapper|repository|store)-[a-z0-9-]+")
 _FILES = {
     EngineKind.ELASTICSEARCH: "https://artifacts.elastic.co/downloads/elasticsearch-plugins/{0}/{0}-{1}.zip",
@@ -21,15 +21,15 @@ _FILES = {
 _ZYPPER = ". On a host with zypper, use it for the same steps: download, stop, install, start"
 _TOGETHER = "Stop all nodes before you start any, and stop the master-eligible nodes last"
 _BUNDLED = re.compile(r"opensearch-.*|query-insights")  # the package replaces these itself
-# What each major version of OpenSearch wants otherwise in its jvm.options, as a pattern for grep and sed.
+# A grep and sed pattern for the jvm.options lines that differ between major versions of OpenSearch.
 _DIFFERENT = r"opensearch-agent\|arrow.memory\|java.security.manager\|SecuredForkJoin\|-XX:.*CMS\|-XX:.*ConcMark"
 
 
 def upgrade_commands(node: NodeSeen | None, image: Image, *, canary: bool = False) -> str | None:
-    """Return one line for a shell, or None if no such line would be right for the node.
+    """Build a shell command that upgrades the node, or return None if its installation is not supported.
 
-    What can fail comes before the stop. If a step fails, none follows, and systemd may start the engine again.
-    `canary`: the line first saves the files that a rejection needs.
+    Steps that can fail run before the node stops. After a failure no further step runs, and systemd is free to start
+    the engine again. With `canary`, the command first saves the files that a rejection needs.
     """
     if node is None or not has_line(node, image):
         return None
@@ -40,13 +40,16 @@ def upgrade_commands(node: NodeSeen | None, image: Image, *, canary: bool = Fals
 
 
 def before_downtime(node: NodeSeen, image: Image) -> tuple[str, str]:
-    """Return a line that downloads all, and one that stops the node. Only for a node with `upgrade_commands`."""
+    """Build one command that downloads all packages and one that stops the node.
+
+    Only valid for a node that `upgrade_commands` supports.
+    """
     download = command("sudo bash -ec {}", "; ".join(_downloads(node, image)))
     return download, command("sudo systemctl stop {}", str(image.engine))
 
 
 def downtime_instruction(node: NodeSeen | None, image: Image) -> str:
-    """Return `instruction` for an upgrade in which all nodes stop together."""
+    """Return the manual upgrade instructions for a full-cluster restart, in the same form as `instruction`."""
     if node is None or (commands := upgrade_commands(node, image)) is None:
         return advise("{}. {}", instruction(node, image), _TOGETHER)
     download, stop = before_downtime(node, image)
@@ -63,19 +66,22 @@ def downtime_instruction(node: NodeSeen | None, image: Image) -> str:
 
 
 def has_line(node: NodeSeen, image: Image) -> bool:
-    """Whether the vendor's package and the vendor's plugins are all that the node needs for the image."""
+    """Return whether the node can be upgraded using only the vendor's package and official plugins."""
     if not is_packaged(node) or node.engine is not image.engine or _unusual(node):
         return False
-    return vendor_package(node, node.version) == vendor_package(node, image.version)  # dnf refuses an exchange
+    return vendor_package(node, node.version) == vendor_package(node, image.version)  # dnf cannot swap packages
 
 
 def saved_files(engine: EngineKind, new: Version) -> tuple[str, tuple[str, ...]]:
-    """Return the folder in which a canary's host keeps what this version changes, and the names of these files."""
+    """Return the backup directory on a canary's host, and the names of the files that the new version changes."""
     return f"/var/cache/{engine}-before-{new}", ("jvm.options", "log4j2.properties", f"{engine}.keystore")
 
 
 def instruction(node: NodeSeen | None, image: Image, *, canary: bool = False, stopped: bool = False) -> str:
-    """Return what to do on the host, as the rest of a sentence such as `on data-3, ...`. `stopped`: the node is."""
+    """Return the manual upgrade instructions, as the rest of a sentence such as `on data-3, ...`.
+
+    Set `stopped` if the node is already stopped.
+    """
     if canary and (node is None or not has_line(node, image)):
         return advise(
             "first back up the configuration directory, which is needed to reject the canary; then {}",
@@ -85,7 +91,7 @@ def instruction(node: NodeSeen | None, image: Image, *, canary: bool = False, st
 
 
 def _what(node: NodeSeen | None, image: Image, *, canary: bool = False, stopped: bool = False) -> str:
-    if node is None:  # nobody knows any more where it came from
+    if node is None:  # the installation method is no longer known
         return (
             f"upgrade the node's package, archive or container to {image.reference}, keep its configuration and data "
             "directory, and start it"
@@ -112,7 +118,7 @@ def _what(node: NodeSeen | None, image: Image, *, canary: bool = False, stopped:
 
 
 def _of_another_package(node: NodeSeen, image: Image) -> str:
-    """Return what to do if the vendor's usual package would be the wrong one for the node, else nothing."""
+    """Return instructions for a node that cannot use the vendor's standard package, or an empty string."""
     if product := product_at(node.home):
         return (
             f"stop {product.package}, upgrade its package or container to the {product.maker} release that contains "
@@ -135,7 +141,7 @@ def _of_another_package(node: NodeSeen, image: Image) -> str:
 
 
 def restart_instruction(node: NodeSeen | None, policy: Policy) -> str:
-    """Return what to do on the host to restart the node, as `instruction` does for an upgrade."""
+    """Return the instructions for restarting the node manually, in the same form as `instruction`."""
     unit = None if node is None else unit_of(node)
 
     def systemctl(verb: str) -> str:
@@ -144,7 +150,7 @@ def restart_instruction(node: NodeSeen | None, policy: Policy) -> str:
         run = advise("run `{}`", command("sudo systemctl {} {}", verb, unit))
         return (
             run if is_packaged(node) else advise("{} (or {} its container)", run, verb)
-        )  # a product looks the same in both
+        )  # a product's package and container are indistinguishable
 
     if not (policy.script or policy.reboot or policy.downtime):
         return systemctl("restart")
@@ -162,7 +168,10 @@ def restart_instruction(node: NodeSeen | None, policy: Policy) -> str:
 
 
 def replacement_instruction(node: NodeSeen | None, image: Image, plan: NodePlan, data: str) -> str:
-    """Return what to do to replace a node, as `instruction` does for an upgrade. `data`: its reported data paths."""
+    """Return the instructions for replacing a node manually, in the same form as `instruction`.
+
+    `data` contains the data paths that the node reported.
+    """
     if plan.host is None:
         return f"{set_aside_instruction(data)}. Remove {BOOTSTRAP} from its settings, and start it"
     zone = f", in zone {plan.to_zone}" if plan.to_zone else ""
@@ -176,7 +185,7 @@ def replacement_instruction(node: NodeSeen | None, image: Image, plan: NodePlan,
 
 
 def new_source(node: NodeSeen, image: Image) -> str:
-    """Return which package source the host needs, or nothing if its present one can have the release."""
+    """Describe the package repository that the host needs, or return an empty string if the current one suffices."""
     if not is_packaged(node) or (node.engine, node.version.major) == (image.engine, image.version.major):
         return ""
     package = vendor_package(node, image.version) if node.engine is image.engine else image.engine
@@ -184,7 +193,7 @@ def new_source(node: NodeSeen, image: Image) -> str:
 
 
 def _unusual(node: NodeSeen) -> bool:
-    """Whether the node has plugins that only a person can get."""
+    """Return whether the node has plugins that the operator must obtain manually."""
     return any(not _PLUGIN.fullmatch(one.name) and not _is_bundled(node, one.name) for one in node.plugins)
 
 
@@ -193,7 +202,7 @@ def _is_bundled(node: NodeSeen, plugin: str) -> bool:
 
 
 def _plugin_files(node: NodeSeen, image: Image) -> dict[str, str]:
-    """Return where the host gets the file of each plugin that does not come with the package."""
+    """Return the download path on the host for each plugin that the package does not include."""
     names = (one.name for one in node.plugins if not _is_bundled(node, one.name))
     return {name: f"/var/cache/{name}-{image.version}.zip" for name in names if not is_built_in(name, image)}
 
@@ -209,9 +218,10 @@ def _downloads(node: NodeSeen, image: Image) -> Iterator[str]:
 
 
 def package_steps(node: NodeSeen, image: Image, stopped: Iterable[str] = ()) -> Iterator[str]:
-    """Yield the commands. The names in them are of a known form, because the whole line is quoted already.
+    """Yield the shell commands that install the image, which may be older than the node's version.
 
-    `stopped`: further commands, which run right before the installation. The image may be older than the node.
+    Only names of a known form may appear in them, because the caller quotes the whole line. `stopped` contains extra
+    commands to run right before the installation.
     """
     back = image.version < node.version
     engine, version = str(image.engine), str(image.version)
@@ -221,7 +231,7 @@ def package_steps(node: NodeSeen, image: Image, stopped: Iterable[str] = ()) -> 
     _, install = (_deb if node.installed_as == "deb" else _rpm)(package, version, back=back)
     yield from _downloads(node, image)
     yield command("systemctl stop {}", engine)
-    # Packages start the engine themselves, but it must wait for its plugins.
+    # Packages start the engine automatically, but it must not start before its plugins are installed.
     unmask = command("systemctl unmask --runtime {}", engine)
     yield f'trap "{unmask}" EXIT'
     yield command("systemctl mask --runtime {}", engine)
@@ -241,12 +251,12 @@ def package_steps(node: NodeSeen, image: Image, stopped: Iterable[str] = ()) -> 
 
 
 def _deb(name: str, version: str, *, back: bool) -> tuple[tuple[str, ...], str]:
-    """Return how to download the package, and how to install it. Edited files stay."""
+    """Return the apt commands that download and install the package, preserving edited configuration files."""
     package = f"{name}={version}"
     older = " --allow-downgrades" if back else ""
     download = (
         command("held=$(apt-mark showhold {})", name),
-        "apt-get update || true",  # another source may be broken
+        "apt-get update || true",  # an unrelated repository may be broken
         command("apt-get install --yes --allow-change-held-packages --download-only {}", package) + older,
     )
     install = (
@@ -257,8 +267,8 @@ def _deb(name: str, version: str, *, back: bool) -> tuple[tuple[str, ...], str]:
 
 
 def _rpm(name: str, version: str, *, back: bool) -> tuple[tuple[str, ...], str]:
-    """Return how to download the package, and how to install it. dnf asks before it trusts a new key."""
-    # Elastic's manual leaves its source disabled.
+    """Return the dnf commands that download and install the package. dnf prompts before it trusts a new key."""
+    # Elastic's installation guide leaves the repository disabled.
     source = '--setopt="*elastic*.enabled=1" ' if name.startswith(EngineKind.ELASTICSEARCH) else ""
     package, dnf = f"{name}-{version}", "dnf downgrade" if back else "dnf install"
     download = command(dnf + " --refresh --downloadonly " + source + "{}", package)
@@ -266,9 +276,9 @@ def _rpm(name: str, version: str, *, back: bool) -> tuple[tuple[str, ...], str]:
 
 
 def _fit_jvm_options(node: NodeSeen, version: str) -> Iterator[str]:
-    """Yield how OpenSearch starts with the file of an older major version, which the package has kept.
+    """Yield commands that adapt a jvm.options file left over from an older major version of OpenSearch.
 
-    All lines stay, but those about _DIFFERENT come from the package's own file.
+    Lines that match `_DIFFERENT` are replaced with those from the new package's file. All others are preserved.
     """
     now = "/etc/opensearch/jvm.options"
     old, new = f"{now}.before-{version}", f"{now}.{'dpkg-dist' if node.installed_as == 'deb' else 'rpmnew'}"

@@ -1,4 +1,4 @@
-"""The shell commands with which an operator takes a rejected canary back to its old version. Pure."""
+"""Shell commands and instructions for manually reverting a rejected canary to its old version."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _BOOTSTRAP_LINE = "^[^#]*initial_(master|cluster_manager)_nodes"
 
 
 def rejection_instruction(node: NodeSeen | None, old: Image, data: str) -> str:
-    """Return what to do on the host, as `instruction` does. `data`: the node's data paths, separated by commas."""
+    """Return the instructions for reverting a canary manually. `data` is a comma-separated list of its data paths."""
     if node is not None and has_line(node, old) and (paths := printable_paths(data)):
         line = _commands(node, old, paths)
         return advise(
@@ -39,7 +39,10 @@ def rejection_instruction(node: NodeSeen | None, old: Image, data: str) -> str:
 
 
 def _commands(node: NodeSeen, old: Image, paths: tuple[str, ...]) -> str:
-    """Return one line for a shell. It exits before the stop if the node could bootstrap, or a mount is in the way."""
+    """Build the shell command that reverts the node.
+
+    The command exits before stopping the node if the node could bootstrap a new cluster, or if a mount is in the way.
+    """
     engine, (saved, files) = old.engine, saved_files(old.engine, node.version)
     checks = (
         "cd /",

@@ -1,6 +1,6 @@
-"""The REST requests that remedies offer. Each can be sent unchanged, and a destructive one says what it deletes.
+"""The REST requests that remedies suggest. Each can be sent as is, and a destructive one states what it deletes.
 
-In a remedy, "or" separates the ways out. A way that destroys something comes last.
+In a remedy, "or" separates the alternatives, and a destructive alternative comes last.
 """
 
 from __future__ import annotations
@@ -15,11 +15,14 @@ from shardlift.text.readable import counted
 from shardlift.text.remedy import advise
 
 _LAYERS = ("persistent", "transient")
-_PATH_MAX = 2000  # the engines read 4 kB of a request's first line
+_PATH_MAX = 2000  # the engines limit the request line to 4 kB
 
 
 def change_settings(settings: ClusterSettings, values: Mapping[str, str | int]) -> str:
-    """Return the request after which these values are in force. A transient value would hide a persistent one."""
+    """Format a request that applies the given cluster settings.
+
+    A setting that has a transient value is updated there, because that value overrides a persistent one.
+    """
     layers: dict[str, dict[str, str | int]] = {}
     for key, value in values.items():
         layers.setdefault("transient" if key in settings.transient else "persistent", {})[key] = value
@@ -27,16 +30,16 @@ def change_settings(settings: ClusterSettings, values: Mapping[str, str | int]) 
 
 
 def lift_settings(settings: ClusterSettings, neutral: Mapping[str, str | int]) -> str:
-    """Return the request after which these settings restrict nothing.
+    """Format a request that lifts the restrictions of the given cluster settings.
 
-    It removes each from both layers, because the transient value may hide a persistent one. No request removes a value
-    of the configuration files, so that is overridden by its `neutral` value.
+    Each setting is removed from both layers, because a transient value may hide a persistent one. A value from a
+    configuration file cannot be removed, so it is overridden with its `neutral` value.
     """
     return request("PUT _cluster/settings", body=lifted(settings, neutral))
 
 
 def lifted(settings: ClusterSettings, neutral: Mapping[str, str | int]) -> dict[str, dict[str, str | int | None]]:
-    """Return the body of `lift_settings`."""
+    """Build the request body for `lift_settings`."""
     layers: dict[str, dict[str, str | int | None]] = {}
     for key, value in neutral.items():
         found = [name for name in _LAYERS if key in settings.layer(name)]
@@ -46,7 +49,7 @@ def lifted(settings: ClusterSettings, neutral: Mapping[str, str | int]) -> dict[
 
 
 def each_change(names: Sequence[str], values: Mapping[str, str | int | None]) -> Iterator[str]:
-    """Yield the fewest requests that change all these indices. None removes a setting."""
+    """Yield as few requests as possible that update the settings of all given indices. None removes a setting."""
     part: list[str] = []
     length = 0
     for name in names:
@@ -64,13 +67,13 @@ def _change(names: Sequence[str], values: Mapping[str, str | int | None]) -> str
 
 
 def change_indices(names: Sequence[str], values: Mapping[str, str | int | None]) -> str:
-    """Return one request for all these indices, or for as many as fit into one."""
+    """Format one request that updates the settings of as many of the given indices as fit in the URL."""
     first, *others = islice(each_change(names, values), 2)
     return advise("{} (run the check again to get the request for the remaining indices)", first) if others else first
 
 
 def keep_replicas(index: IndexSeen, replicas: int) -> str:
-    """Return the request after which each shard of the index needs only so many replicas."""
+    """Format a request that sets the number of replicas that the index requires."""
     if not index.expands:
         return change_indices([index.name], {"index.number_of_replicas": replicas})
     most = index.settings["index.auto_expand_replicas"].partition("-")[2]
@@ -78,7 +81,7 @@ def keep_replicas(index: IndexSeen, replicas: int) -> str:
 
 
 def drop_replicas(index: IndexSeen, replicas: int) -> str:
-    """Return `keep_replicas` for an index that has more started replicas than that, and what it costs."""
+    """Format a request that removes started replicas from an index, with a warning about what it deletes."""
     lost = f"all but {counted(replicas, 'replica')} of each shard" if replicas else "all replicas"
     when = " while no node can hold them" if index.expands else ""
     risk = "" if replicas else ": a single disk failure would then lose data"
@@ -86,5 +89,5 @@ def drop_replicas(index: IndexSeen, replicas: int) -> str:
 
 
 def delete_index(name: str) -> str:
-    """Return the request that deletes an index, and what it costs."""
+    """Format a request that deletes an index, with a warning about the data loss."""
     return advise("{}, which deletes all its documents", request("DELETE {}", name))

@@ -1,4 +1,4 @@
-"""Commands and instructions that set a node's data aside, and leave everything else in its data paths alone. Pure."""
+"""Commands and instructions that move a node's data aside without touching anything else in its data paths."""
 
 from __future__ import annotations
 
@@ -14,16 +14,16 @@ _EACH_ENTRY = f"for name in {' '.join(DATA_ENTRIES)}; do"
 
 
 def printable_paths(reported: str) -> tuple[str, ...]:
-    """Split the `path.data` that a running node reports. Empty unless every path is safe inside double quotes.
+    """Split the `path.data` value that a node reports. Return no paths unless all are safe inside double quotes.
 
-    A terminal or browser may collapse consecutive spaces, which would produce a different path.
+    Consecutive spaces are unsafe too, because a terminal or browser may collapse them.
     """
     paths = tuple(reported.split(","))
     return paths if all(map(_PATH.fullmatch, paths)) and "  " not in reported else ()
 
 
 def set_aside_instruction(reported: str) -> str:
-    """Return the steps from the mount check to the emptied node, as the rest of a sentence."""
+    """Return the instructions for checking mounts and moving the node's data aside, as the rest of a sentence."""
     where = " and ".join(f'"{path}"' for path in printable_paths(reported))
     where = where or "each data path of the node (GET _nodes/stats/fs lists them while it is running)"
     return (
@@ -34,7 +34,7 @@ def set_aside_instruction(reported: str) -> str:
 
 
 def mount_check(user: str, paths: Sequence[str]) -> str:
-    """Return commands that exit if a path is missing, or if anything is mounted on or inside an engine entry."""
+    """Build commands that exit if a data path is missing, or if anything is mounted on or inside the engine's files."""
     return (
         f"mounts=$(LC_ALL=C.UTF-8 findmnt -lno TARGET); {_each_path(paths)} "
         f'real=$(runuser -u {user} -- realpath -e "$data"); {_EACH_ENTRY} '
@@ -44,7 +44,10 @@ def mount_check(user: str, paths: Sequence[str]) -> str:
 
 
 def set_aside_commands(user: str, paths: Sequence[str]) -> str:
-    """Return commands that move the engine entries. They run as the engine's user, who could plant symlinks there."""
+    """Build commands that move the engine's files into a subdirectory of each data path.
+
+    They run as the engine's user, because that user could plant symlinks there.
+    """
     as_user = f"runuser -u {user} --"
     return (
         f'{_each_path(paths)} aside=$({as_user} mktemp -d -p "$data" {ASIDE}XXXXXX); {_EACH_ENTRY} '

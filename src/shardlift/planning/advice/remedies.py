@@ -1,4 +1,4 @@
-"""What to do about a copy that cannot move, for each decider that objects: a request to copy, if there is one."""
+"""Remedies for shard copies that cannot be relocated, by allocation decider, with a REST request where possible."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _FOR_NOW = "; note the current values, and restore them after the task"
 
 
 def remedy(rule_input: RuleInput, name: str, decider: str) -> str:
-    """Return what satisfies this decider for copies of the index."""
+    """Return a remedy that makes the decider accept copies of the index."""
     index = next((one for one in rule_input.seen.indices if one.name == name), None)
     if index is not None and index.searchable_snapshot and decider in _NO_ROOM:
         return _mounted(rule_input, name)
@@ -27,7 +27,8 @@ def remedy(rule_input: RuleInput, name: str, decider: str) -> str:
         return made(rule_input, name, index)
     aware_of, or_in_place = rule_input.seen.settings.effective(AWARE_OF), _or_in_place(rule_input)
     return {
-        # Fewer replicas are no remedy for the next three: a last copy still could not move, and another would be lost.
+        # Reducing replicas does not help the next three: a last copy still could not move, and another copy would be
+        # lost.
         "awareness": f"add a data node with the same {aware_of} as the node that holds the copy",
         "same_shard": "add a data node",
         "node_version": f"add a data node with the same version as the node that holds the copy{or_in_place}",
@@ -38,7 +39,10 @@ def remedy(rule_input: RuleInput, name: str, decider: str) -> str:
 
 
 def _mounted(rule_input: RuleInput, name: str) -> str:
-    """The engine ties a mounted index to its tier, and reads it from the repository again if its node stops."""
+    """Return the remedy for an index that is mounted from a snapshot.
+
+    The engine pins such an index to its tier, and reloads it from the repository if its node stops.
+    """
     add = f"add a node with the same roles and enough space for {name}, which is mounted from a snapshot"
     if rule_input.kind is not TaskKind.REBOOTING:
         return add
@@ -49,12 +53,12 @@ def _mounted(rule_input: RuleInput, name: str) -> str:
 
 
 def _or_in_place(rule_input: RuleInput) -> str:
-    """Where only last copies move, `in_place` is no way out: it refuses them."""
+    """Suggest the `in_place` strategy, unless the plan moves only last copies, which that strategy rejects."""
     return "" if rule_input.moves_last_copies else rule_input.or_strategy(Strategy.IN_PLACE)
 
 
 def _filter(rule_input: RuleInput, name: str, index: IndexSeen | None) -> str:
-    """Remove the filters that close a data node. Others do no harm, and the task's own exclusions must stay."""
+    """Suggest removing the allocation filters that exclude a data node, while keeping the task's own exclusions."""
     settings, own = rule_input.seen.settings, rule_input.own_tokens
     of_index = _closing(rule_input, filters_of(index.settings if index else {}, "index"))
     of_cluster = _closing(
@@ -72,13 +76,13 @@ def _filter(rule_input: RuleInput, name: str, index: IndexSeen | None) -> str:
 
 
 def _closing(rule_input: RuleInput, filters: tuple[Filter, ...]) -> dict[str, tuple[str, ...]]:
-    """Return the settings of these filters that keep copies off a data node, each with its words."""
+    """Return the filter settings that keep shard copies off a data node, with their values."""
     nodes = [node for node in rule_input.seen.nodes if node.holds_data]
     found = {}
     for one in filters:
         for key, words in one.terms:
             foreign = tuple(word for word in words if word not in rule_input.own_tokens)
-            # One term of `include` is enough for a node, so these terms only go together.
+            # A node needs to match only one `include` term, so those terms are evaluated together.
             asked = one if one.kind == "include" else Filter(one.scope, one.kind, ((key, foreign),))
             if foreign and any(asked.objection(node) for node in nodes):
                 found[f"{one.scope}.routing.allocation.{one.kind}.{key}"] = words
@@ -86,7 +90,10 @@ def _closing(rule_input: RuleInput, filters: tuple[Filter, ...]) -> dict[str, tu
 
 
 def _shards_limit(rule_input: RuleInput, name: str, index: IndexSeen | None) -> str:
-    """A higher limit may not be enough: the engine does not rearrange other copies to make room."""
+    """Suggest adding a node or removing the per-node shard limits.
+
+    Raising a limit may not be enough, because the engine does not rearrange other copies to make room.
+    """
     settings = rule_input.seen.settings
     requests = []
     if index is not None and whole(index.settings.get(_INDEX_LIMIT)):

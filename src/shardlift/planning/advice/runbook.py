@@ -1,4 +1,4 @@
-"""The runbook: an upgrade as requests and commands that a person can run, in the order of Shardlift's work. Pure."""
+"""The runbook: the requests and commands for performing an upgrade manually, in the order that Shardlift uses."""
 
 from __future__ import annotations
 
@@ -19,12 +19,12 @@ _GREEN = "GET _cluster/health is green, or yellow only because new replicas are 
 
 @dataclass(frozen=True, slots=True)
 class Action:
-    """One request or command.
+    """One request, command or instruction in a runbook.
 
-    `node`: the node whose turn it is; empty before the first and after the last one.
-    `where`: `cluster` for a request to its REST API, `you` for what only a person can do, else the host or the load
-    balancer.
-    `until`: what must be true before the next action, or empty. `in_words`: it is a sentence, and nothing to copy.
+    `node`: the node being upgraded; empty before the first node and after the last.
+    `where`: `cluster` for a REST request, `you` for a manual step, or else the host or the load balancer.
+    `until`: the condition to wait for before the next action, if any.
+    `in_words`: whether `command` is a sentence rather than something to copy.
     """
 
     node: str
@@ -35,19 +35,19 @@ class Action:
 
     @property
     def can_be_pasted(self) -> bool:
-        """Whether `command` is a request or a line for a shell. Otherwise it says in words what to do.
+        """Whether `command` is a REST request or a shell command, rather than a written instruction.
 
-        `by_hand.py` makes the only lines for a shell.
+        Shell commands come only from `upgrade_commands` and `before_downtime`.
         """
         return self.where == "cluster" or self.command.startswith("sudo ")
 
 
 def recoveries_at_once(plan: Plan) -> int | None:
-    """Return how many copies may recover on a node at once; None for the engine's default of two.
+    """Return the number of concurrent shard recoveries per node, or None for the engine's default of two.
 
-    A copy that returns with its node only replays a few operations. With two at a time, the next node would wait for
-    many rounds, and each round for two cluster state updates. If a node was away when the plan was made, it may have
-    lost its disk. Then whole copies share the network, so fewer recover at once.
+    A copy that rejoins with its node only replays a few operations. With two at a time, the next node would wait for
+    many rounds, each needing two cluster state updates. A node that was down at planning time may have lost its disk.
+    Full copies then share the network, so the limit is lower.
     """
     if not plan.strategy.keeps_data and not any(node.takes_over for node in plan.nodes):
         return None
@@ -55,13 +55,16 @@ def recoveries_at_once(plan: Plan) -> int | None:
 
 
 def runbook(rule_input: RuleInput, plan: Plan) -> tuple[Action, ...]:
-    """Return the actions of a plan without spare nodes and changes of zones."""
+    """Build the runbook for a plan that has no spare nodes or zone changes."""
     actions = _actions(rule_input, plan)
     return tuple(_with_archived_removed(actions) if dropped_settings(rule_input) else actions)
 
 
 def _with_archived_removed(actions: Iterable[Action]) -> Iterator[Action]:
-    """Any settings update can archive the settings that the target has dropped, and the next one would then fail."""
+    """Insert a request that removes archived settings before each settings update, and at the end.
+
+    Any update can archive the settings that the target version has removed, which would make the next update fail.
+    """
     remove = remove_all_archived()
     for action in actions:
         if action.command.startswith("PUT _cluster/settings"):
@@ -93,7 +96,7 @@ def _actions(rule_input: RuleInput, plan: Plan) -> Iterator[Action]:
 
 
 def _with_downtime(rule_input: RuleInput, plan: Plan) -> Iterator[Action]:
-    """All nodes stop before any starts. The master-eligible ones stop last, and start first."""
+    """Yield the actions of a full-cluster restart. Master-eligible nodes stop last and start first."""
     image, members = rule_input.image, rule_input.seen.members
     lines = {node.name: upgrade_commands(members[node.name], image) for node in plan.nodes}
     before = {name: before_downtime(members[name], image) for name, line in lines.items() if line}
@@ -105,7 +108,7 @@ def _with_downtime(rule_input: RuleInput, plan: Plan) -> Iterator[Action]:
     if rule_input.cluster.traffic_hook is not None:
         yield Action("", "load balancer", "remove all nodes", "their active requests have finished", in_words=True)
     yield from _upgrade_modes(rule_input, "", on=True)
-    yield Action("", "cluster", put_settings("persistent", ALLOCATION_ENABLE, "primaries"))  # it outlives the stop
+    yield Action("", "cluster", put_settings("persistent", ALLOCATION_ENABLE, "primaries"))  # survives the restart
     yield Action("", "cluster", "POST _flush")
     for name in lines:
         stop = before[name][1] if name in before else "stop the node"
@@ -126,11 +129,11 @@ def _upgrade_modes(rule_input: RuleInput, name: str, *, on: bool) -> Iterator[Ac
 
 
 def _upgrade(rule_input: RuleInput, plan: Plan, node: NodePlan, *, paused: bool) -> Iterator[Action]:
-    """`paused`: the jobs of machine learning and transforms pause already."""
+    """Yield the actions that upgrade one node. `paused` means that ML jobs and transforms are already paused."""
     name, image, seen = node.name, rule_input.image, rule_input.seen
     member = seen.members.get(name)
     excluded, empty = "", f"GET _cat/shards lists no copy on {named(name)}"
-    if node.canary:  # as in execution/shards/evacuation.py: by name, and only so
+    if node.canary:  # excluded by name only, as in a task's own evacuation
         excluded = EXCLUDE_NAME
         yield _put(rule_input, name, EXCLUDE_NAME, name, until=empty)
     elif node.drained and member is not None:
@@ -181,7 +184,11 @@ def _rejoin(rule_input: RuleInput, plan: Plan, node: NodePlan, excluded: str) ->
 
 
 def _move_last_copies(rule_input: RuleInput, name: str, node_id: str) -> Iterator[Action]:
-    """A filter and no list of moves: nobody knows yet where the copies will be when the turn of this node comes."""
+    """Yield the actions that move unreplicated shards off the node.
+
+    They use an allocation filter instead of explicit moves, because the location of the copies at that time is not yet
+    known.
+    """
     for before, names in _single(rule_input).items():
         until = f"GET _cat/shards lists no copy of these indices on {named(name)}"
         for one in each_change(names, {_INDEX_EXCLUDE: f"{before},{node_id}" if before else node_id}):
@@ -189,7 +196,7 @@ def _move_last_copies(rule_input: RuleInput, name: str, node_id: str) -> Iterato
 
 
 def _single(rule_input: RuleInput) -> dict[str | None, list[str]]:
-    """Return the indices that have a shard with only one started copy, by the ids that they exclude already."""
+    """Return the indices that have a shard with only one started copy, grouped by the node IDs they already exclude."""
     groups = rule_input.seen.groups
     names = {index for (index, _), copies in groups.items() if sum(copy.serving for copy in copies) == 1}
     found: dict[str | None, list[str]] = {}

@@ -1,4 +1,4 @@
-"""Indices in which the engine or a plugin keeps its own data, such as users and keys. No remedy just deletes one."""
+"""System indices, where the engine or a plugin stores data such as users and keys. No remedy simply deletes one."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from shardlift.model import EngineKind, IndexSeen, Observation, Version
 from shardlift.text.printed import request
 from shardlift.text.remedy import advise
 
-# Older releases do not mark them in the cluster state.
+# Older releases do not mark these as system indices in the cluster state.
 _ELASTIC_SECURITY, _PLUGIN_SECURITY = ".security", ".opendistro_security"
 _FIRST_MIGRATION = Version(7, 16, 0)
 
@@ -16,12 +16,12 @@ def is_system(index: IndexSeen) -> bool:
 
 
 def disposable(index: IndexSeen) -> bool:
-    """Whether it has only results of ended tasks of the engine. Only their clients read them, soon after."""
+    """Return whether the index holds only the results of finished engine tasks, which clients need only briefly."""
     return index.name == ".tasks"
 
 
 def rebuild_by_engine(index: IndexSeen, seen: Observation) -> str:
-    """Return how a system index that is too old for the target becomes a new one."""
+    """Return instructions for rebuilding a system index that is too old for the target version."""
     oldest = min(seen.nodes, key=lambda node: node.release)
     if index.name.startswith(_PLUGIN_SECURITY):
         return advise(

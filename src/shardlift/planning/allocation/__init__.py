@@ -1,1 +1,1 @@
-"""Where the engines allow shard copies to be, and what happens to copies when nodes stop. Pure."""
+"""A model of shard allocation: where the engines allow shard copies, and what happens to them when nodes stop."""

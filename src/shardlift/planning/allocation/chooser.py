@@ -1,4 +1,4 @@
-"""Choose a node for a copy: the least loaded one without an objection, found without looking at all nodes."""
+"""Selection of the least loaded node that accepts a shard copy, without scanning all nodes."""
 
 from __future__ import annotations
 
@@ -15,18 +15,18 @@ from shardlift.planning.allocation.deciders import (
 )
 from shardlift.planning.allocation.state import Constraints, Copy, Index, Place, State
 
-# With awareness, the search goes location by location. With more locations than this, it takes all nodes together.
+# With allocation awareness, each location is searched separately, unless there are more locations than this.
 _LOCATIONS_MAX = 8
-# How many looks at nodes may be in vain, and how many nodes the search then tries for each copy.
+# The budget of unsuccessful node checks, and the number of nodes tried per copy once it is used up.
 _VAIN_MAX = 1_000_000
 _LOOKS_MIN = 16
 _BESIDES_ROOM = tuple(decide for decide in PAIR_DECIDERS if decide not in ROOM)
 
 
 _Entry = tuple[float, int, int, Place]
-"""Load, number and turn of a node when it was entered, and the node itself.
+"""A heap entry: the node's `load`, `number` and `turn` when it was pushed, and the node itself.
 
-Open nodes only fill up, so the load is a lower bound. A node that has been away since then has another turn.
+Open nodes only gain copies, so the load is a lower bound. A node that has restarted since has a different `turn`.
 """
 
 
@@ -35,10 +35,10 @@ def _entry(place: Place) -> _Entry:
 
 
 class _Pool:
-    """The nodes of one location that filters and releases allow.
+    """The nodes in one location that satisfy the allocation filters and version constraints.
 
-    `heap`: by load. `parked`: nodes without room for an average copy. The search tries them last, and only for copies
-    that fit into `room`, the most that a parked node has.
+    `heap` is ordered by load. `parked` holds nodes without space for an average copy. They are tried last, and only for
+    copies no larger than `room`, the most free space on any of them.
     """
 
     __slots__ = ("heap", "parked", "room", "sample")
@@ -64,7 +64,7 @@ _Ranks = tuple[int, int]
 
 
 class _Candidates:
-    """The nodes, open or not, that indices with certain constraints may use, and their pools by range of releases."""
+    """All nodes, open or closed, that satisfy a set of index constraints, and their pools by version range."""
 
     __slots__ = ("members", "open", "pools")
 
@@ -75,7 +75,7 @@ class _Candidates:
 
 
 class Chooser:
-    """Chooses the node for each copy. Call `close` and `reopened` whenever a node closes or opens again."""
+    """Selects a target node for each shard copy. Call `close` and `reopened` whenever a node closes or reopens."""
 
     def __init__(self, state: State) -> None:
         self._state = state
@@ -92,7 +92,10 @@ class Chooser:
         return self._vain < _VAIN_MAX
 
     def choose(self, copy: Copy) -> Place | None:
-        """Return the least loaded node that may take the copy now, or None. Nodes up to `newest_for` come first."""
+        """Return the least loaded node that accepts the copy, or None.
+
+        Nodes whose version does not exceed `newest_for` are preferred.
+        """
         for decide in ANYWHERE:
             if decide(self._state, copy) is not None:
                 return None
@@ -100,10 +103,10 @@ class Chooser:
         return self._up_to(high, copy) or (self._up_to(target, copy) if high < target else None)
 
     def newest_for(self, copy: Copy) -> int:
-        """Return the rank of the newest release that is good for the copy.
+        """Return the rank of the newest version that is safe for the copy.
 
         With segment replication, replicas on older nodes may be unable to read what their primary writes. The engine
-        does not care, so a primary goes to a newer node all the same if no other one takes it.
+        does not enforce this, so a primary still moves to a newer node if no other node accepts it.
         """
         group, target = copy.group, self._state.target_rank
         if not group.index.segment or group.primary is not copy:
@@ -125,7 +128,7 @@ class Chooser:
         return best
 
     def _least(self, pool: _Pool, copy: Copy, deciders: tuple[Decider, ...], best: Place | None) -> Place | None:
-        """Return the least loaded node of the pool that may take the copy, if its load is below that of `best`."""
+        """Return the least loaded node in the pool that accepts the copy, if its load is lower than that of `best`."""
         state, heap, common = self._state, pool.heap, copy.size_bytes <= self._state.common_bytes
         aside: list[_Entry] = []
         looks = len(heap) if self._vain < _VAIN_MAX else _LOOKS_MIN
@@ -158,7 +161,7 @@ class Chooser:
         while heap:
             load, _, turn, place = heap[0]
             if not place.open or turn != place.turn or self._state.full(place):
-                heappop(heap)  # the node is entered again when it opens
+                heappop(heap)  # the node is pushed again when it reopens
             elif load != place.load:
                 heapreplace(heap, _entry(place))
             else:
@@ -166,7 +169,7 @@ class Chooser:
         return None
 
     def _parked(self, pool: _Pool, copy: Copy, deciders: tuple[Decider, ...]) -> Place | None:
-        """Return the first node with little room that may take the copy."""
+        """Return the first nearly full node that accepts the copy."""
         if self._vain >= _VAIN_MAX:
             return None
         pool.parked = [one for one in pool.parked if one[3].open and one[2] == one[3].turn]
@@ -178,7 +181,7 @@ class Chooser:
         return None
 
     def _pools(self, copy: Copy, high: int) -> dict[_Location, _Pool]:
-        """Return the pools by location: of nodes up to the rank `high` to which node_version does not object."""
+        """Return the node pools by location, limited to versions that `node_version` allows, up to rank `high`."""
         index, primary = copy.group.index, copy.group.primary
         low = 0 if primary is None or primary.place is None else primary.place.rank
         candidates = self._candidates(index.constraints)
@@ -199,19 +202,22 @@ class Chooser:
         if found is None:
             places = self._state.places.values()
             members = {one: None for one in places if one.present and suits(self._state, constraints, one)}
-            # Indices with different filters nearly always have the same nodes.
+            # Different filters almost always match the same nodes, so the result is shared.
             shared = constraints if constraints.names_ids else frozenset(place.number for place in members)
             found = self._by_constraints[constraints] = self._shared.setdefault(shared, _Candidates(members))
         return found
 
     def close(self, place: Place) -> None:
-        """Let the node take no more copies. It stays in the cluster."""
+        """Stop allocating copies to the node, which remains in the cluster."""
         place.open = False
         for candidates in self._shared.values():
             candidates.open = None
 
     def reopened(self, place: Place, *, joined: bool) -> None:
-        """Open the node again, with its new release, id and load. `joined`: it was not in the cluster before."""
+        """Make the node available again, with its new version, ID and load.
+
+        Set `joined` if it is new to the cluster.
+        """
         place.turn += 1
         if joined:
             self._by_constraints.clear()
@@ -238,15 +244,15 @@ class Chooser:
                 pools[part] = _Pool([place])
 
     def legal(self, copy: Copy, place: Place) -> bool:
-        """Whether no decider objects to the copy going there."""
+        """Return whether all deciders allow the copy on the node."""
         return self._allowed(copy, place, PAIR_DECIDERS)
 
     def room_lacks(self, copy: Copy, place: Place) -> bool:
-        """Whether at most a lack of room keeps the copy off the node. Another copy may make room."""
+        """Return whether the node would accept the copy if moving another copy freed enough capacity."""
         return self._allowed(copy, place, _BESIDES_ROOM)
 
     def _allowed(self, copy: Copy, place: Place, deciders: tuple[Decider, ...]) -> bool:
-        # This runs for each move, and `all` with a generator would take longer than the deciders.
+        # Hot path: `all` with a generator would take longer than the deciders themselves.
         state = self._state
         if not place.open or place not in self._candidates(copy.group.index.constraints).members:
             return False

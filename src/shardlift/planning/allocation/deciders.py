@@ -1,8 +1,8 @@
-"""May this copy go to that node? The engines' allocation deciders as pure functions.
+"""The engines' shard allocation deciders, as pure functions.
 
-Each has the engine's name, and returns the reason of its objection or None. Sources: the classes of the same names in
-OpenSearch and Elasticsearch (`org.*.cluster.routing.allocation.decider`). Throttling and snapshots are not modelled:
-they pass by themselves.
+Each is named as in the engine, and returns the reason for its objection or None. Sources: the classes of the same names
+in OpenSearch and Elasticsearch (`org.*.cluster.routing.allocation.decider`). Throttling and snapshots are not modeled,
+because their objections are temporary.
 """
 
 from __future__ import annotations
@@ -20,13 +20,13 @@ PlaceDecider = Callable[[State, Constraints, Place], Objection]
 _SNAPSHOT_ROLES = frozenset({"search", "warm"})
 
 
-# About a node and all indices with the same constraints. The answer stays the same as long as the node does.
+# Deciders for a node and a set of index constraints. The result changes only if the node does.
 
 
 def data_role(_state: State, constraints: Constraints, place: Place) -> Objection:
-    """Only data nodes take copies. Indices that are mounted from a snapshot need special roles.
+    """Require a data role, or the special role that an index mounted from a snapshot needs.
 
-    OpenSearch mounts them on nodes with the role `search` (3.x: `warm`). Elasticsearch mounts partial ones on
+    OpenSearch mounts snapshots on nodes with the `search` role (3.x: `warm`). Elasticsearch mounts partial ones on
     `data_frozen` nodes.
     """
     if constraints.mounted == "remote_snapshot":
@@ -38,8 +38,8 @@ def data_role(_state: State, constraints: Constraints, place: Place) -> Objectio
     return None if fits else f"the node lacks the role {needed}"
 
 
-def filter(_state: State, constraints: Constraints, place: Place) -> Objection:  # noqa: A001 - the engine's word
-    """`require`, `include` and `exclude` of the cluster, then of the index."""
+def filter(_state: State, constraints: Constraints, place: Place) -> Objection:  # noqa: A001 - the engine's name
+    """Apply the cluster's `require`, `include` and `exclude` filters, then the index's."""
     for one in constraints.filters:
         objection = one.objection(place)
         if objection is not None:
@@ -48,9 +48,9 @@ def filter(_state: State, constraints: Constraints, place: Place) -> Objection: 
 
 
 def data_tier(state: State, constraints: Constraints, place: Place) -> Objection:
-    """Elasticsearch's data tiers: the first preferred tier that any node has, or the required tiers.
+    """Require the index's Elasticsearch data tier: the first preferred tier that exists, or the required tiers.
 
-    A node counts for its tier while it is evacuated. The role `data` means all tiers.
+    A node still counts for its tier while it is evacuated. The `data` role covers all tiers.
     """
     for key, tiers in constraints.tiers:
         if key == "include._tier_preference":
@@ -69,11 +69,11 @@ def _in_tier(tier: str, roles: frozenset[str]) -> bool:
     return "data" in roles or tier in roles
 
 
-# About a copy, whatever the node.
+# Deciders that depend only on the copy.
 
 
 def enable(_state: State, copy: Copy) -> Objection:
-    """`allocation.enable` also applies to relocations. The setting of the index wins over that of the cluster."""
+    """Apply `allocation.enable`, which also restricts relocations. The index setting overrides the cluster setting."""
     value = copy.group.index.enable
     if value in {"none", "new_primaries"} or (value == "primaries" and not copy.primary):
         return f"allocations are restricted by [enable={value}]"
@@ -81,23 +81,23 @@ def enable(_state: State, copy: Copy) -> Objection:
 
 
 def closed_index(_state: State, copy: Copy) -> Objection:
-    """The engine moves a closed index only if it was closed on 7.2 or later."""
+    """Reject a copy of an index that was closed before version 7.2, which the engine cannot move."""
     return "the index was closed before version 7.2" if copy.group.index.fixed else None
 
 
 def replica_after_primary_active(_state: State, copy: Copy) -> Objection:
-    """A replica is copied from its primary, so the primary must be assigned."""
+    """Reject a replica whose primary is unassigned, because a replica recovers from its primary."""
     primary = copy.group.primary
     if primary is copy or (primary is not None and primary.place is not None):
         return None
     return "the primary of this replica is not active"
 
 
-# About a copy and a node.
+# Deciders for a copy and a node.
 
 
 def same_shard(_state: State, copy: Copy, place: Place) -> Objection:
-    """Two copies of a shard are never on one node."""
+    """Reject a node that already holds a copy of the shard."""
     for other in copy.group.copies:
         if other.place is place:
             return "a copy of this shard is already allocated to this node"
@@ -105,10 +105,10 @@ def same_shard(_state: State, copy: Copy, place: Place) -> Objection:
 
 
 def node_version(_state: State, copy: Copy, place: Place) -> Objection:
-    """A primary never moves to an older node, and a replica never to a node older than that of its primary.
+    """Reject a node that runs an older version than the node that holds the primary.
 
-    OpenSearch means to keep a segment-replicated primary off nodes that are newer than its replicas, but never does: it
-    looks for the type of replication in the node's settings, where no setting of an index may be (OpenSearch #19236).
+    OpenSearch intends to keep a segment-replicated primary off nodes that are newer than its replicas, but never does:
+    it reads the replication type from the node settings, which cannot contain index settings (OpenSearch #19236).
     """
     primary = copy.group.primary
     if primary is not copy:
@@ -127,10 +127,10 @@ def _release(place: Place) -> str:
 
 
 def awareness(state: State, copy: Copy, place: Place) -> Objection:
-    """Nodes with the same value of an awareness attribute take at most ceil(copies / values) copies of a shard.
+    """Allow at most ceil(copies / values) copies of a shard per value of an awareness attribute.
 
-    All values of data nodes count, also of the evacuated one, and forced values. Newer releases exempt an index that
-    expands to all nodes.
+    The values of all data nodes count, including the evacuated node, as do forced values. Newer releases exempt an
+    index that auto-expands to all nodes.
     """
     index = copy.group.index
     if state.exempts_expanded and index.expands is not None and index.expands[1] is None:
@@ -153,7 +153,7 @@ def awareness(state: State, copy: Copy, place: Place) -> Objection:
 
 
 def shards_limit(state: State, copy: Copy, place: Place) -> Objection:
-    """`total_shards_per_node` of the index and of the cluster."""
+    """Enforce the index-level and cluster-level `total_shards_per_node` limits."""
     index = copy.group.index
     if index.limit and place.of_index.get(index.name, 0) >= index.limit:
         return (
@@ -165,9 +165,10 @@ def shards_limit(state: State, copy: Copy, place: Place) -> Objection:
 
 
 def disk_threshold(_state: State, copy: Copy, place: Place) -> Objection:
-    """With the copy, the disk stays below the low watermark.
+    """Reject a node whose disk would exceed the low watermark after receiving the copy.
 
-    The engine is less strict: it counts the low watermark without the copy. But then the node takes no further copy.
+    The engine is less strict: it checks the low watermark before adding the copy. But the node then accepts no more
+    copies.
     """
     most = place.most_bytes
     if most is None or place.used_bytes + copy.size_bytes <= most:
@@ -186,14 +187,14 @@ ROOM: tuple[Decider, ...] = (shards_limit, disk_threshold)
 
 
 def suits(state: State, constraints: Constraints, place: Place) -> bool:
-    """Whether indices with these constraints may ever use the node."""
+    """Return whether the node's roles and attributes satisfy the index constraints."""
     return all(decide(state, constraints, place) is None for decide in PLACE_DECIDERS)
 
 
 def deciders_for(state: State, index: Index, *, located: bool) -> tuple[Decider, ...]:
-    """Return the deciders about a copy and a node that can object to copies of this index, the cheapest first.
+    """Return the deciders for a copy and a node that are relevant to this index, cheapest first.
 
-    `located`: the caller has already asked awareness about the whole location.
+    Set `located` if the caller has already checked awareness for the whole location.
     """
     bounded = any(place.most_bytes is not None for place in state.places.values())
     return (

@@ -11,13 +11,13 @@ from operator import attrgetter
 from shardlift.planning.allocation.chooser import Chooser
 from shardlift.planning.allocation.state import Copy, Place, State
 
-# How many nodes, and on each how many copies that have just come to it, are tried to make room for one without a place.
+# To make room for a stuck copy: the number of nodes to try, and of newly arrived copies to try on each.
 _REPAIR_NODES_MAX = 32
 _REPAIR_COPIES_MAX = 16
 _PASSES_MAX = 8
-# How many nodes of a tier are tried for a copy.
+# The number of nodes to try per tier for each copy.
 _TIER_MAX = 32
-# Copies without a node that are tried each time a node comes back.
+# The number of unassigned copies to retry whenever a node rejoins.
 _UNPLACED_MAX = 500
 _BY_LOAD = attrgetter("load", "number")
 
@@ -26,9 +26,10 @@ _BY_LOAD = attrgetter("load", "number")
 class Drained:
     """The result of one simulated evacuation.
 
-    `moved`: copies, each with its new node. `stuck`: copies that cannot move. `eased`: nodes that got room again.
-
-    `dropped`: copies that the engine deletes, since the index expands over fewer nodes now.
+    `moved`: the new node of each relocated copy.
+    `stuck`: copies that cannot move.
+    `dropped`: copies that the engine deletes, because their index now auto-expands to fewer nodes.
+    `eased`: nodes on which a swap freed capacity.
     """
 
     moved: dict[Copy, Place] = field(default_factory=dict)
@@ -45,10 +46,10 @@ def drain(
     *,
     tiers: Sequence[Collection[Place]] = (),
 ) -> Drained:
-    """Find a new node for each copy that `leaves` the node, by default for all. The node must be closed already.
+    """Move copies off a closed node: those selected by `leaves`, or all by default.
 
-    Copies with few possible nodes come first, then large ones. If no node has room for a copy, another copy that just
-    moved may go to a third node instead. `tiers`: groups of nodes to fill first, in this order, each from its least
+    The most constrained copies move first, then the largest. If no node has room for a copy, one that just moved may be
+    sent to a third node instead. `tiers` lists groups of nodes to fill first, in order, each starting with its least
     loaded node.
     """
     drained = Drained()
@@ -66,7 +67,7 @@ def drain(
     # The last started copy of a shard must leave, so it comes first. Others may stay.
     drained.stuck.sort(key=lambda copy: not copy.last)
     for _ in range(_PASSES_MAX):
-        # An exchange may leave room for a copy that had none before.
+        # A swap may free capacity for a copy that did not fit before.
         left = [copy for copy in drained.stuck if not _placed(state, chooser, drained, copy)]
         if len(left) == len(drained.stuck):
             break
@@ -75,7 +76,7 @@ def drain(
 
 
 def _of(tiers: Sequence[Collection[Place]], chooser: Chooser, copy: Copy) -> Place | None:
-    """The least loaded node of the first tier that may take the copy; with many nodes, of the first few."""
+    """Return the least loaded node of the first tier that accepts the copy, trying at most `_TIER_MAX` per tier."""
     newest = chooser.newest_for(copy) if copy.group.index.segment else None
     for tier in tiers:
         for place in tier if len(tier) == 1 else nsmallest(_TIER_MAX, tier, key=_BY_LOAD):
@@ -85,10 +86,10 @@ def _of(tiers: Sequence[Collection[Place]], chooser: Chooser, copy: Copy) -> Pla
 
 
 def _placed(state: State, chooser: Chooser, drained: Drained, copy: Copy) -> bool:
-    """Whether there is a place for the copy now, by an exchange if need be."""
+    """Try again to allocate a stuck copy, swapping it with another if necessary. Return True on success."""
     target = chooser.choose(copy)
     if target is None:
-        # The chooser assumes that nodes only fill up, but an exchange may have left room.
+        # Node selection assumes that nodes only gain copies, but a swap may have freed capacity.
         target = next((place for place in drained.eased if chooser.legal(copy, place)), None)
     if target is None:
         return _exchanged(state, chooser, drained, copy)
@@ -105,7 +106,7 @@ def _urgency(copy: Copy) -> tuple[bool, bool, int, str, int]:
 
 
 def _expands_over_fewer(chooser: Chooser, copy: Copy) -> bool:
-    """Whether the engine wants fewer copies than there are, with the node excluded (AutoExpandReplicas)."""
+    """Return whether an auto-expanding index has more copies than it needs without this node (AutoExpandReplicas)."""
     bounds = copy.group.index.expands
     if bounds is None:
         return False
@@ -116,7 +117,7 @@ def _expands_over_fewer(chooser: Chooser, copy: Copy) -> bool:
 
 
 def _exchanged(state: State, chooser: Chooser, drained: Drained, copy: Copy) -> bool:
-    """Whether the copy has a place after all, with a copy that came to it from the same node sent elsewhere."""
+    """Try to make room for the copy by redirecting another one that left the same node. Return True on success."""
     source = copy.place
     assert source is not None, "it is on the node being drained"
     if state.exchanges_left <= 0:
@@ -146,14 +147,17 @@ def _exchanged(state: State, chooser: Chooser, drained: Drained, copy: Copy) -> 
 
 
 def _lose(state: State, copy: Copy) -> None:
-    """Remove the copy. Another one of its shard is started, and the engine will rebuild this one."""
+    """Unassign a copy that the engine will rebuild from another started copy of the shard."""
     if copy.primary:
         state.promote(copy.group)
     state.put(copy, None)
 
 
 def take_down(state: State, place: Place) -> tuple[int, int]:
-    """Stop the node, with its copies on its disk. Return their number, and how many are the last started ones."""
+    """Stop the node, leaving its copies on disk.
+
+    Return their number, and how many are their shard's last started copy.
+    """
     place.open = place.present = False
     alone = 0
     for copy in place.copies:
@@ -165,16 +169,16 @@ def take_down(state: State, place: Place) -> tuple[int, int]:
 
 
 def wipe(state: State, place: Place) -> None:
-    """Empty the disk of the node. The engine rebuilds the copies that are started elsewhere."""
+    """Erase the node's disk. The engine rebuilds the shards that have a started copy elsewhere."""
     for copy in [one for one in place.copies if not one.last]:
         _lose(state, copy)
-    place.id = ""  # it lived in the data path
+    place.id = ""  # the node ID is stored in the data path
 
 
 def bring_back(state: State, chooser: Chooser, place: Place) -> list[Copy]:
-    """Return the node to the cluster with the target release. Return the copies that the engine then rebuilds.
+    """Rejoin the node with the target version, and return the copies that the engine then rebuilds.
 
-    Rebalancing is off, so only unassigned copies move.
+    Rebalancing is disabled, so only unassigned copies are allocated.
     """
     place.rank, place.release, place.open, place.present = state.target_rank, state.target, True, True
     joined, place.joining = place.joining, False
@@ -183,13 +187,13 @@ def bring_back(state: State, chooser: Chooser, place: Place) -> list[Copy]:
     chooser.reopened(place, joined=joined)
     made = []
     for copy in list(islice(state.unplaced, _UNPLACED_MAX)):
-        # Nothing rebuilds an unassigned primary: its data is on the node that is away.
+        # An unassigned primary cannot be rebuilt, because its data is on a node that is down.
         target = None if copy.primary else chooser.choose(copy)
         if target is not None:
             state.put(copy, target)
             copy.started = True
             made.append(copy)
-        else:  # to the end of the line
+        else:  # move it to the end of the queue
             del state.unplaced[copy]
             state.unplaced[copy] = None
     return made

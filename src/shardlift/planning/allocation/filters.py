@@ -1,4 +1,4 @@
-"""Allocation filters of cluster and index, after DiscoveryNodeFilters and FilterAllocationDecider of both engines."""
+"""Cluster and index allocation filters, modeled on the engines' DiscoveryNodeFilters and FilterAllocationDecider."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _KINDS = ("require", "include", "exclude")
 
 
 class Named(Protocol):
-    """The part of a node that filters read. `id`: empty if the node will get a new one."""
+    """The node properties that allocation filters match on. `id` is empty if the node will get a new one."""
 
     @property
     def name(self) -> str: ...
@@ -29,9 +29,9 @@ class Named(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Filter:
-    """All terms of one kind. A node must match every term of `require`, one of `include`, and none of `exclude`.
+    """An allocation filter. A node must match every `require` term, one `include` term, and no `exclude` term.
 
-    `scope`: `cluster` or `index`. Each term is a key, such as `_name` or `zone`, with its words.
+    `scope` is `cluster` or `index`. Each term is a key, such as `_name` or `zone`, and its values.
     """
 
     scope: str
@@ -49,12 +49,12 @@ class Filter:
 
     @property
     def names_ids(self) -> bool:
-        """Whether the answer may change when a node gets a new id."""
+        """Whether the filter's result can change when a node gets a new ID."""
         return any(key == "_id" for key, _ in self.terms)
 
 
 def filters_of(settings: Mapping[str, str], scope: str) -> tuple[Filter, ...]:
-    """Return the filters in these flat settings. Tiers have a decider of their own. Empty values do not count."""
+    """Parse the allocation filters in flat settings, ignoring empty values. Tier filters have their own decider."""
     filters = []
     for kind in _KINDS:
         prefix = f"{scope}.routing.allocation.{kind}."
@@ -69,13 +69,13 @@ def filters_of(settings: Mapping[str, str], scope: str) -> tuple[Filter, ...]:
 
 
 def matches(node: Named, key: str, words: tuple[str, ...], kind: str) -> bool:
-    """Whether the node matches one term of a filter of that kind."""
+    """Return whether the node matches one term of a `require`, `include` or `exclude` filter."""
     if key == "_id":
         hits = [word == node.id for word in words]
     elif key in {"_ip", "_host_ip", "_publish_ip", "_host"}:
         host = node.address.rpartition(":")[0].strip("[]")
         hit = any(_like(word).fullmatch(one) is not None for word in words for one in (node.address, host))
-        # Shardlift does not know host names, so a filter by one has no objection here. The engine checks the moves too.
+        # Host names are unknown here, so a filter on one never rejects a node. The engine also checks the moves.
         return hit or (key == "_host" and kind != "exclude" and any(re.search("[^0-9.:*]", word) for word in words))
     else:
         own = node.name if key in {"_name", "name"} else node.attributes.get(key)
@@ -85,5 +85,5 @@ def matches(node: Named, key: str, words: tuple[str, ...], kind: str) -> bool:
 
 @lru_cache(maxsize=4096)
 def _like(word: str) -> re.Pattern[str]:
-    """Return the pattern of a word. Only `*` is special: it matches any characters."""
+    """Compile a filter value to a regular expression. Only `*` is special, and matches any characters."""
     return re.compile(fnmatch.translate(re.sub(r"[?[]", r"[\g<0>]", word)))  # fnmatch's `*` never backtracks

@@ -1,4 +1,4 @@
-"""Cluster settings that decide how many copies a node may have, and what its zone is."""
+"""Parsing of the cluster settings that determine a node's shard capacity and zone."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ from shardlift.model import (
     thresholds_enabled,
 )
 
-# Attributes that the engines and their plugins give a node.
+# Node attributes that the engines and their plugins set.
 _OF_ENGINES = ("ml.", "xpack.", "transform.", "remote_store.", "shard_indexing_pressure_enabled")
 _TIERS = frozenset({"hot", "warm", "cold", "frozen"})
 
 
 def most_used_bytes(settings: ClusterSettings, total_bytes: int | None) -> int | None:
-    """Return how full a disk may be below the low watermark. None: no limit, or the size is unknown."""
+    """Return the disk usage in bytes at the low watermark, or None if there is no limit or the disk size is unknown."""
     if total_bytes is None or not thresholds_enabled(settings):
         return None
     free = free_at_low(settings, total_bytes)
@@ -29,7 +29,7 @@ def most_used_bytes(settings: ClusterSettings, total_bytes: int | None) -> int |
 
 
 def whole(text: str | None) -> int:
-    """Return a limit as a whole number. 0 means no limit, like -1 for the engines."""
+    """Parse an integer limit. Return 0 for no limit, which the engines write as -1."""
     try:
         return max(int(text or "0"), 0)
     except ValueError:
@@ -37,15 +37,15 @@ def whole(text: str | None) -> int:
 
 
 def words(text: str | None) -> tuple[str, ...]:
-    """Return the values of a list setting."""
+    """Split a comma-separated setting into its values."""
     return tuple(word for word in map(str.strip, (text or "").split(",")) if word)
 
 
 def zone_attribute(settings: ClusterSettings, members: Collection[NodeSeen] = (), known: Iterable[Node] = ()) -> str:
-    """Return the name of the attribute that has a node's zone, such as `rack` or `aws_availability_zone`.
+    """Return the name of the node attribute that holds the zone, such as `rack` or `aws_availability_zone`.
 
-    `known`: the nodes as Shardlift has stored them. Operators name zones by their values, so the attribute that has
-    these values counts, even if the settings have changed since. Otherwise the likeliest one counts.
+    `known` contains the stored nodes. Operators refer to zones by value, so the attribute that matches the stored zones
+    wins, even if the settings have changed since. Otherwise the most likely attribute is used.
     """
     zones = {node.name: node.zone for node in known if node.zone}
     stored = [(node.attributes, zones[node.name]) for node in members if node.name in zones]
@@ -54,7 +54,7 @@ def zone_attribute(settings: ClusterSettings, members: Collection[NodeSeen] = ()
 
 
 def _likeliest(settings: ClusterSettings, members: Collection[NodeSeen]) -> str:
-    """Return an awareness attribute, preferably a forced one. Without any: the operator's only attribute."""
+    """Return an awareness attribute, preferably a forced one, or else the nodes' only custom attribute."""
     aware = words(settings.effective(AWARE_OF))
     if aware and OWN_ZONE_ATTRIBUTE not in aware:
         return next((name for name in aware if settings.effective(forced_setting(name)) is not None), aware[0])

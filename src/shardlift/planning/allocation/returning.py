@@ -1,9 +1,9 @@
-"""Which shard copies would stay unassigned after their node has stopped and rejoined.
+"""Prediction of the shard copies that would stay unassigned after their node stops and rejoins.
 
-A started copy may stay on a node where the engine would not put it, as long as no other node takes it. A stop ends
-that. The engine promotes another copy, so the one on the node returns as a replica, and needs the consent of all
-deciders, although its files are there (ReplicaShardAllocator). Only a last copy returns as the primary, which the
-engine forces onto its node (PrimaryShardAllocator).
+A started copy can remain on a node where the engine would not allocate it, as long as no other node accepts it. When
+the node stops, the engine promotes another copy. The local copy returns as a replica and must pass all deciders, even
+though its files are present (ReplicaShardAllocator). Only a last copy returns as the primary, which the engine forces
+onto its node (PrimaryShardAllocator).
 """
 
 from __future__ import annotations
@@ -27,15 +27,17 @@ from shardlift.planning.allocation.deciders import (
 )
 from shardlift.planning.allocation.state import Constraints, Copy, Place, Release, State, build_state
 
-# From here on, Elasticsearch is known to take the size of a replica from its primary (ExpectedShardSizeEstimator).
+# The first Elasticsearch version known to estimate a replica's size from its primary (ExpectedShardSizeEstimator).
 _SIZE_OF_PRIMARY = Version(8, 19, 0)
 
 
 @dataclass(frozen=True, slots=True)
 class Rejoin:
-    """How a node rejoins. `emptied`: its copies leave before. `wiped`: it gets an empty disk, and so a new id.
+    """The changes to a node between its stop and its rejoin.
 
-    `zone` and `address`: empty if they stay, or if nobody knows the new ones.
+    `emptied`: the node is evacuated first.
+    `wiped`: the node gets an empty disk, and therefore a new ID.
+    `zone`, `address`: the new values; empty if unchanged or unknown.
     """
 
     name: str
@@ -47,7 +49,7 @@ class Rejoin:
 
 @dataclass(frozen=True, slots=True)
 class Unassignable:
-    """A shard copy that no node accepts. `objection`: why its own node refuses it."""
+    """A shard copy that no node accepts. `objection` is the reason why its own node rejects it."""
 
     index: str
     shard: int
@@ -61,10 +63,11 @@ def unassignable(
     rejoins: Iterable[Rejoin],
     unasked: Collection[str] = (),
 ) -> Iterator[Unassignable]:
-    """Stop and return the nodes one after the other, and yield the copies that stay unassigned.
+    """Simulate restarting the nodes one at a time, and yield the copies that stay unassigned.
 
-    `settings`: those in force after a stop. `target`: the release that nodes return with. `unasked`: names of deciders
-    to leave out.
+    `settings`: the cluster settings in effect after a stop.
+    `target`: the version with which nodes rejoin.
+    `unasked`: the names of deciders to skip.
     """
     present = [one for one in rejoins if one.name in seen.members]
     bare = build_state(replace(seen, settings=settings, shards=()), (), target)
@@ -85,9 +88,10 @@ def unassignable(
 
 
 def _in_doubt(bare: State, seen: Observation, rejoins: list[Rejoin], asked: Collection[str]) -> bool:
-    """Whether any copy might be refused by its own node. The walk takes seconds for a large cluster, and this does not.
+    """Return whether any copy might be rejected by its own node.
 
-    `bare`: the state without copies.
+    This quick check avoids the full simulation, which takes seconds on a large cluster. `bare` is the state without
+    copies.
     """
     if seen.health.relocating or "node_version" in asked or ("awareness" in asked and _crowded(bare, seen)):
         return True
@@ -110,7 +114,7 @@ def _in_doubt(bare: State, seen: Observation, rejoins: list[Rejoin], asked: Coll
 
 
 def _crowded(bare: State, seen: Observation) -> bool:
-    """Whether a copy is on a node without an awareness attribute, or a zone has more copies than it may take."""
+    """Return whether a copy is on a node without an awareness attribute, or a zone holds too many copies of a shard."""
     where = {name: place.location for name, place in bare.places.items()}
     spreads = {tuple([where.get(copy.node or "") for copy in group]) for group in seen.groups.values()}
     for spread in spreads:
@@ -141,8 +145,8 @@ class _Walk:
 
     def stop_and_return(self, rejoin: Rejoin) -> Iterator[Unassignable]:
         state, place = self._state, self._state.places[rejoin.name]
-        # Files on the disk count as used, and the engine adds the size of the returning copy all the same.
-        # The rule disk_watermarks reports a node above the low watermark.
+        # The copy's files already count as used space, but the engine adds its size again. A node above the low
+        # watermark is reported by the disk_watermarks rule.
         above = place.most_bytes is not None and place.used_bytes > place.most_bytes
         used_bytes = None if rejoin.emptied or rejoin.wiped or above else place.used_bytes
         last, replicas = self._stop(place)
@@ -164,7 +168,10 @@ class _Walk:
             _start(state, copy, place)
 
     def _stop(self, place: Place) -> tuple[list[Copy], list[Copy]]:
-        """Unassign the node's copies. Return the last ones, which leave or are forced back, and the replicas."""
+        """Unassign the node's copies, and return them as (last copies, replicas).
+
+        A last copy is either relocated first or forced back onto the node.
+        """
         was_open, place.open = place.open, False
         last: list[Copy] = []
         replicas: list[Copy] = []
@@ -200,7 +207,7 @@ def _unsuited(state: State, constraints: Constraints, place: Place) -> Decision 
 
 
 def _optional(copy: Copy) -> bool:
-    """Whether the engine may do without the copy, by `auto_expand_replicas`."""
+    """Return whether `auto_expand_replicas` allows the engine to drop the copy."""
     bounds = copy.group.index.expands
     return bounds is not None and copy.group.index.wanted - 1 > bounds[0]
 
@@ -211,7 +218,7 @@ def _start(state: State, copy: Copy, place: Place) -> None:
 
 
 def _watermarks(state: State, copy: Copy, place: Place, used_bytes: int) -> str | None:
-    """The engine's own limits: the low watermark without the copy, and the high one with it."""
+    """Check disk space as the engine does: the low watermark without the copy, and the high watermark with it."""
     if place.most_bytes is None or place.total_bytes is None or copy.group.index.constraints.mounted:
         return None
     if used_bytes > place.most_bytes:
@@ -228,7 +235,7 @@ def _watermarks(state: State, copy: Copy, place: Place, used_bytes: int) -> str 
 
 
 def _size_is_known(copy: Copy, place: Place) -> bool:
-    """Whether the engine knows how large the unassigned replica is. Otherwise it counts nothing for it."""
+    """Return whether the engine knows the size of the unassigned replica. If not, the engine assumes zero."""
     opensearch, version = place.release
     other_replica = any(one.started and not one.primary for one in copy.group.copies)
     return other_replica or (not opensearch and version >= _SIZE_OF_PRIMARY)

@@ -1,4 +1,4 @@
-"""The model of a cluster on which the dry run moves shard copies. Mutable, but deterministic and without I/O."""
+"""The cluster model in which the dry run moves shard copies. It is mutable, but deterministic and free of I/O."""
 
 from __future__ import annotations
 
@@ -27,11 +27,16 @@ Release = tuple[bool, Version]
 
 @dataclass(slots=True, eq=False)
 class Place:
-    """A node. `open`: it may take copies now. `present`: it is in the cluster. `turn`: how often it has returned.
+    """A node in the allocation model.
 
-    `joining`: it was not in the cluster when observed. `rank`: the order of its release among all. `location`: its
-    values of the awareness attributes. `most_bytes`: how full its disk may get; None if nothing limits it. `load`: a
-    measure of its copies and bytes, 2.0 for an average node.
+    `open`: whether it currently accepts copies.
+    `present`: whether it is in the cluster.
+    `turn`: the number of times it has rejoined.
+    `joining`: whether it was missing from the cluster when observed.
+    `rank`: the position of its version among all versions.
+    `location`: its values for the awareness attributes.
+    `most_bytes`: its maximum disk usage, or None if unlimited.
+    `load`: a combined measure of copies and bytes, which is 2.0 for an average node.
     """
 
     number: int
@@ -62,9 +67,9 @@ class Place:
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Constraints:
-    """The settings that decide on which nodes an index may be: filters, tiers, and how a snapshot is mounted.
+    """The settings that restrict an index to certain nodes: filters, tiers and the snapshot mount type.
 
-    Indices with equal settings share one object, so these objects compare by identity.
+    Indices with equal settings share one instance, so instances compare by identity.
     """
 
     filters: tuple[Filter, ...]
@@ -78,11 +83,11 @@ class Constraints:
 
 @dataclass(slots=True, eq=False)
 class Index:
-    """An index in the model.
+    """An index in the allocation model.
 
-    `limit`: most copies on one node, 0 for no limit. `enable`: which copies may be allocated.
-
-    `expands`: the bounds of `auto_expand_replicas`, if it is set. An upper bound of None means a copy on every node.
+    `limit`: the maximum number of copies per node, or 0 for no limit.
+    `enable`: which copies may be allocated.
+    `expands`: the bounds of `auto_expand_replicas`, if set. An upper bound of None means a copy on every node.
     """
 
     name: str
@@ -98,7 +103,7 @@ class Index:
 
 @dataclass(slots=True, eq=False)
 class Group:
-    """A replication group: all copies of one shard."""
+    """All copies of one shard."""
 
     index: Index
     shard: int
@@ -108,7 +113,10 @@ class Group:
 
 @dataclass(slots=True, eq=False)
 class Copy:
-    """One copy of a shard. `place`: None while it is unassigned. `started`: it has all acknowledged writes."""
+    """A shard copy in the allocation model.
+
+    `place` is None while it is unassigned. `started` means that it has all acknowledged writes.
+    """
 
     group: Group
     size_bytes: int
@@ -121,7 +129,7 @@ class Copy:
 
     @property
     def last(self) -> bool:
-        """Whether the shard loses its last started copy if all nodes stop that are not open."""
+        """Whether the shard would lose its last started copy if all closed nodes stopped."""
         started_on = (copy.place for copy in self.group.copies if copy.started and copy.place is not None)
         return loses_last_copy(started_on, _stops)
 
@@ -132,11 +140,15 @@ def _stops(place: Place) -> bool:
 
 @dataclass(slots=True, eq=False)
 class State:
-    """A cluster. `zones`: the number of values of each awareness attribute.
+    """A cluster in the allocation model.
 
-    `node_limit`: most copies on one node, 0 for no limit. `target`: the release that nodes return with. `unplaced`: the
-    unassigned copies. `exchanges_left`: how many exchanges of two copies may still be tried. `common_bytes`: the size
-    of an average copy. `exempts_expanded`: awareness does not apply to an index that expands to all nodes.
+    `zones`: the number of values of each awareness attribute.
+    `node_limit`: the maximum number of copies per node, or 0 for no limit.
+    `target`: the version with which nodes rejoin.
+    `unplaced`: the unassigned copies.
+    `exchanges_left`: the remaining budget of attempts to swap two copies.
+    `common_bytes`: the average size of a copy.
+    `exempts_expanded`: whether awareness ignores indices that auto-expand to all nodes.
     """
 
     settings: ClusterSettings
@@ -157,7 +169,7 @@ class State:
     exchanges_left: int = 20_000
 
     def put(self, copy: Copy, place: Place | None) -> None:
-        """Move the copy to `place`. None: leave it unassigned."""
+        """Move the copy to a node, or unassign it if `place` is None."""
         source, weight = copy.place, self.per_copy + self.per_byte * copy.size_bytes
         if source is not None:
             del source.copies[copy]
@@ -181,14 +193,14 @@ class State:
             place.of_index[copy.group.index.name] = place.of_index.get(copy.group.index.name, 0) + 1
 
     def full(self, place: Place) -> bool:
-        """Whether the node has no room for any copy, however small."""
+        """Return whether the node has no room for another copy of any size."""
         over = place.most_bytes is not None and place.used_bytes > place.most_bytes
         return over or 0 < self.node_limit <= len(place.copies)
 
     def promote(self, group: Group) -> None:
-        """Make another started copy the primary, as the engine does when the node of the primary stops.
+        """Promote a started replica to primary, as the engine does when the primary's node stops.
 
-        It chooses the copy on the newest node; with segment replication, the copy on the oldest node.
+        The copy on the newest version is chosen, or with segment replication, the copy on the oldest.
         """
         primary = group.primary
         others = [one for one in group.copies if one is not primary and one.started and one.place is not None]
@@ -198,13 +210,13 @@ class State:
             group.primary = chosen(living, key=lambda item: item[:2])[2]
 
     def relocate(self, place: Place, zone: str) -> None:
-        """Let the node, which is away, return in another zone."""
+        """Assign a stopped node to the zone in which it will rejoin."""
         place.attributes = {**place.attributes, self.zone_attribute: zone}
         place.location = tuple(place.attributes.get(name) for name in self.attributes)
         place.joining = True
 
     def count_zones(self) -> None:
-        """Count the values of the awareness attributes: of the data nodes in the cluster, and the forced ones."""
+        """Count the values of each awareness attribute among the cluster's data nodes, including forced values."""
         data = [place for place in self.places.values() if place.present and place.holds_data]
         self.zones = tuple(
             len(
@@ -216,10 +228,10 @@ class State:
 
 
 def build_state(seen: Observation, nodes: Sequence[Node], target: Release) -> State:
-    """Return the state of the observed cluster. Nodes that are out of it are places that are not present.
+    """Build the allocation model from an observation. Known nodes that are down are marked as not present.
 
-    A relocating copy counts on its target. If its size is unknown, a copy counts as another copy of its shard, or else
-    as the mean.
+    A relocating copy is counted on its target. A copy of unknown size gets the size of another copy of its shard, or
+    else the average size.
     """
     settings = seen.settings
     ranks = {release: at for at, release in enumerate(sorted({*(node.release for node in seen.nodes), target}))}
@@ -263,7 +275,7 @@ def _place(number: int, node: NodeSeen, rank: int, attributes: tuple[str, ...], 
         release=node.release,
         location=tuple(node.attributes.get(name) for name in attributes),
         total_bytes=node.disk_total_bytes,
-        # Without figures the engine has no limit. The rule disk_room objects to that.
+        # Without disk statistics the engine applies no limit. The disk_room rule reports that.
         most_bytes=None if used is None or node.only_caches else most_used_bytes(settings, node.disk_total_bytes),
         used_bytes=used or 0,
         peak_bytes=used or 0,
@@ -369,7 +381,7 @@ def _add_copies(state: State, shards: tuple[ShardCopy, ...]) -> None:
 
 
 def _largest(shards: tuple[ShardCopy, ...]) -> dict[tuple[str, int], int]:
-    """Return the largest known size of a copy of each shard."""
+    """Return the largest known copy size for each shard."""
     largest: dict[tuple[str, int], int] = {}
     for seen in shards:
         if seen.size_bytes is not None:

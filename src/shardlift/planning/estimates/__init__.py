@@ -1,1 +1,1 @@
-"""How long a task takes, and how much it moves. Pure."""
+"""Estimates of a task's duration and of the amount of data that it moves."""

@@ -1,4 +1,4 @@
-"""How many bytes a task has moved, and how many are left, also in the middle of an evacuation. Pure."""
+"""The number of bytes that a task has moved and has left to move, including evacuations in progress."""
 
 from __future__ import annotations
 
@@ -9,17 +9,17 @@ from shardlift.model import StepRow, StepStatus, SubStep, Task
 
 
 def bytes_moved(task: Task) -> int:
-    """Return the bytes so far. The task itself counts them only now and then."""
+    """Return the bytes moved so far. The task's own counter is updated only periodically."""
     return max(task.bytes_moved, sum(moved for _, moved, _ in evacuations(task)))
 
 
 def bytes_left(task: Task) -> int:
-    """Return the bytes that still have to leave nodes, as far as the dry run knows them."""
+    """Return the bytes that remain to be evacuated, as estimated by the dry run."""
     return sum(left for _, _, left in evacuations(task))
 
 
 def evacuations(task: Task) -> Iterator[tuple[StepRow, int, int]]:
-    """Yield the first sub-step of each node, with the bytes that have left the node, and those that have to."""
+    """Yield each node's data migration sub-step, with the bytes moved and the bytes remaining."""
     for node in task.plan.nodes:
         planned = 0 if node.leaving is None else node.leaving.size_bytes
         for row in task.steps_of(node.name)[SubStep.DATA_MIGRATION :][:1]:
@@ -33,7 +33,10 @@ def evacuations(task: Task) -> Iterator[tuple[StepRow, int, int]]:
 
 
 def bytes_per_s(task: Task, now: datetime) -> float | None:
-    """Return the speed of evacuations so far. Before the first copy has arrived, their limit. None without both."""
+    """Return the average evacuation speed in bytes per second.
+
+    Until the first copy has moved, return the recovery rate limit, or None if that is unknown too.
+    """
     moved, spent_s, limit = 0, 0.0, None
     for row, gone, _ in evacuations(task):
         if gone and row.begin is not None:

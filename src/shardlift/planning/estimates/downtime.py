@@ -1,6 +1,6 @@
-"""For how long clients get no answer if all nodes stop together. Pure.
+"""Estimation of the downtime during a full-cluster restart.
 
-The nodes stop, change and start at the same time, so the cluster is away about as long as one node of a rolling task.
+All nodes stop, upgrade and start in parallel, so the cluster is down about as long as one node in a rolling task.
 """
 
 from __future__ import annotations
@@ -10,17 +10,17 @@ from statistics import fmean
 from shardlift.planning.estimates.first_estimate import guess_s
 
 DOWNTIME_SPREAD = 0.6
-"""The share by which a downtime may differ from its estimate: as wide as the range of the first guess."""
+"""The relative uncertainty of a downtime estimate, which matches the range of the initial estimate."""
 _MINUTES_FROM_S = 90
 
 
 def downtime_s(node_s: float | None) -> float:
-    """Return the expected seconds. `node_s`: the time of a node in the cluster's last task, None if it has had none."""
+    """Return the expected downtime in seconds. `node_s` is the time per node in the cluster's last task, if any."""
     return fmean(guess_s(1, 0)) if node_s is None else node_s
 
 
 def downtime_words(node_s: float | None) -> str:
-    """Return the same for people."""
+    """Format the expected downtime for display, such as `about 2 minutes`."""
     if node_s is None:
         low_s, high_s = guess_s(1, 0)
         return f"{low_s / 60:.0f} to {high_s / 60:.0f} minutes"

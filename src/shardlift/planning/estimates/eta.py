@@ -1,15 +1,20 @@
-"""The ETA of a task, estimated from what the same task has needed so far. Pure.
+"""Estimation of a task's remaining time from its own progress so far.
 
-- Each of the 13 sub-steps has its own mean, over all nodes that have finished it.
-- Evacuations use the bytes per second so far. Each copy counts as some extra bytes. The dry run says how much later
-  nodes move. If only the number of copies is known, the copies per second count.
-- A spare node boots once. At its end it is evacuated, or stopped if a node takes over its data folder.
-- After the last node, the engine moves copies at the recovery limit from before the task, a few at a time. The task
-  waits for that no longer than the plan says, and not at all if that is far too short.
-- Waits for retention leases (sub-step 4) count separately. Later nodes wait only if clients still write that fast.
-- Nobody knows how long people take (a pause, an approval, gates), so that does not count. The time until the
-  maintenance window opens does.
-- With a downtime, no node comes first to be measured. So the estimate of the plan counts, from the first stop on.
+Each of the 13 sub-steps has its own mean duration, over all nodes that have finished it.
+
+Evacuations use the transfer rate so far, with a fixed overhead in bytes per copy. The dry run provides the amount that
+later nodes move. If only the number of copies is known, copies per second are used instead.
+
+A spare node boots once. At the end it is evacuated, or stopped if a node takes over its data directory.
+
+After the last node, the engine moves a few copies at a time, at the recovery limit from before the task. The task waits
+for that up to the plan's timeout, and not at all if the timeout is far too short.
+
+Waits for retention leases (sub-step 4) are counted separately. Later nodes wait only if the write rate stays high.
+
+Pauses, approvals and gates are unpredictable, so they are excluded. The wait for the maintenance window is included.
+
+A full-cluster restart has no earlier node to measure, so it uses the plan's estimate, starting at the first stop.
 """
 
 from __future__ import annotations
@@ -33,16 +38,16 @@ from shardlift.planning.estimates.final_balancing import worth_waiting
 _DRAIN, _HOLD, _SHUTDOWN = SubStep.DATA_MIGRATION, SubStep.ALLOCATION_HOLD, SubStep.NODE_SHUTDOWN
 _REPLACED, _BOOT = SubStep.NODE_REPLACEMENT, SubStep.NODE_START
 _REJOIN, _LAST = SubStep.CLUSTER_REJOIN, SubStep.TASK_STATUS_UPDATE
-# Work besides the 13 sub-steps: the final balancing, the boot, evacuation and stop of a spare node, and the wait for
+# Work outside the 13 sub-steps: the final rebalancing; the boot, evacuation and stop of a spare node; and the wait for
 # retention leases.
 _BALANCING, _SPARE_BOOT, _SPARE_DRAIN, _LEASES, _SPARE_STOP = 13, 14, 15, 16, 17
-# The cost of a copy besides its bytes, as bytes at the engines' default of 40 MiB/s. The time of one round of final
-# balancing. Both measured on three real nodes with 71 small copies each.
+# The overhead per copy, expressed in bytes at the engines' default of 40 MiB/s, and the duration of one round of final
+# rebalancing. Both were measured on three real nodes with 71 small copies each.
 _COPY_BYTES, _ROUND_S = 2_500_000, 0.57
-# With few measurements, the deviation counts one more that was off by half.
+# To allow for small samples, the deviation includes one extra measurement that is off by 50%.
 _PRIOR_DEVIATION = 0.5
-# For independent nodes, 1.28 standard deviations would cover four of five cases. But later nodes hold more copies than
-# earlier ones. This factor holds in simulated upgrades.
+# For independent nodes, 1.28 standard deviations would give an 80% interval, but later nodes hold more copies than
+# earlier ones. This factor achieves 80% in simulated upgrades.
 _FOUR_OF_FIVE = 1.64
 _SUB_STEPS = len(SubStep)
 _STATUS, _PROGRESS = attrgetter("status"), attrgetter("progress")
@@ -50,9 +55,9 @@ _STATUS, _PROGRESS = attrgetter("status"), attrgetter("progress")
 
 @dataclass(frozen=True, slots=True)
 class Eta:
-    """The estimated seconds until the end, and the range that should be right in four of five cases.
+    """The estimated seconds remaining, with an 80% confidence interval.
 
-    `batches_s`: the work that is left in each batch of the plan.
+    `batches_s` is the remaining time for each batch of the plan.
     """
 
     left_s: float
@@ -63,7 +68,7 @@ class Eta:
 
 @dataclass(frozen=True, slots=True)
 class _Took:
-    """The time of one sub-step on a node: mean and standard deviation in seconds, over `count` measurements."""
+    """The mean and standard deviation of a sub-step's duration in seconds, over `count` measurements."""
 
     mean_s: float
     deviation_s: float
@@ -82,7 +87,7 @@ class _Part:
 
 @dataclass(frozen=True, slots=True)
 class _Left:
-    """The sum of some parts, and the order of each."""
+    """The totals of several work items, and the sub-step number of each."""
 
     left_s: float
     variance: float
@@ -101,17 +106,17 @@ class _Left:
 
 @dataclass(frozen=True, slots=True)
 class _Paces:
-    """The measured seconds of an evacuation for each byte, and for each shard copy. None: not measured yet."""
+    """The measured evacuation time in seconds per byte and per shard copy, or None if not yet measured."""
 
     work_s: float | None
     copy_s: float | None
 
 
 def eta(task: Task, now: datetime) -> Eta | None:
-    """Return the ETA at `now`. None until some node has finished each remaining sub-step.
+    """Return the task's ETA at `now`, or None until every remaining sub-step has been measured on some node.
 
-    Zero for a task that has ended. Batches follow each other. Of what the nodes of a batch do at once, the longest
-    counts.
+    The ETA of an ended task is zero. Batches run sequentially. For work that a batch's nodes do in parallel, the
+    slowest node counts.
     """
     if task.ended_at is not None:
         return Eta(0.0, 0.0, 0.0)
@@ -127,14 +132,14 @@ def eta(task: Task, now: datetime) -> Eta | None:
     known = [_Left.of([balancing]), *batches]
     left_s = sum(some.left_s for some in known)
     variance = sum(some.variance for some in known)
-    # An error of the mean repeats on every remaining node.
+    # An error in the mean repeats on every remaining node.
     for order, count in Counter(chain.from_iterable(some.orders for some in known)).items():
         if order in took:
             variance += (count * took[order].deviation_s) ** 2 / took[order].count
     off_s = _FOUR_OF_FIVE * math.sqrt(variance)
     overdue_s = sum(some.overdue_s for some in known)
     held_s = _held_s(task, now)
-    # A sub-step that is overdue may take as long again.
+    # An overdue sub-step may overrun by the same amount again.
     low_s, high_s = max(left_s - off_s, 0.0), left_s + off_s + overdue_s
     return Eta(held_s + left_s, held_s + low_s, held_s + high_s, tuple(some.left_s for some in batches))
 
@@ -144,7 +149,10 @@ def _held_s(task: Task, now: datetime) -> float:
 
 
 def _of_downtime(task: Task, now: datetime) -> Eta | None:
-    """Return None if the plan's estimate says nothing: it knows no person and no script, and may have passed."""
+    """Return the ETA of a full-cluster restart, based on the plan's estimate.
+
+    Return None if that estimate has been exceeded, or if the task involves manual work, a script or a reboot.
+    """
     whole_s, policy = task.plan.downtime_s, task.policy
     if whole_s is None or policy.by_hand or policy.script or policy.reboot:
         return None
@@ -157,9 +165,9 @@ def _of_downtime(task: Task, now: datetime) -> Eta | None:
 
 
 def _left_of_batches(task: Task, took: Mapping[int, _Took], paces: _Paces, now: datetime) -> list[_Left] | None:
-    """Return the remaining work of each batch. None if any of it is unknown.
+    """Estimate the remaining work for each batch, or return None if any of it is unknown.
 
-    Of a thousand batches, nearly all are done or look like another one. Those that look alike are computed once.
+    In a large plan most batches are finished or identical, so identical ones are computed only once.
     """
     batches, completed = [], set(task.completed)
     alike: dict[object, _Left] = {}
@@ -175,7 +183,7 @@ def _left_of_batches(task: Task, took: Mapping[int, _Took], paces: _Paces, now: 
 
 
 def _shape(plan: NodePlan, rows: Sequence[StepRow]) -> object:
-    """Return all that `_parts` reads of a node that has not begun. None for any other node."""
+    """Return a cache key with everything that `_parts` reads, or None if work on the node has started."""
     if any(map(_PROGRESS, rows)) or countOf(map(_STATUS, rows), StepStatus.WAITING) != _SUB_STEPS:
         return None
     return plan.creates_spare, plan.takes_over, plan.empties_spare, plan.has_temporary_master, plan.leaving
@@ -198,7 +206,7 @@ def _left_of_batch(
 
 
 def _without_people(row: StepRow) -> StepRow:
-    """Return the row as if it had begun with the approval for which it has waited."""
+    """Return the row adjusted to exclude the time spent waiting for approval."""
     if row.order != _REJOIN:
         return row
     if row.waits is not None and row.waits.kind is WaitKind.APPROVAL:
@@ -209,10 +217,10 @@ def _without_people(row: StepRow) -> StepRow:
 def _parts(
     row: StepRow, plan: NodePlan, took: Mapping[int, _Took], paces: _Paces, now: datetime
 ) -> Iterator[_Part | None]:
-    """Yield the rest of one sub-step, and the work on the spare node within it. None: unknown."""
+    """Yield the remaining work of one sub-step, including work on the spare node. None means unknown."""
     if row.order == _DRAIN and plan.creates_spare and not row.progress.keys() & {"bytes_left", "shards_left"}:
         yield _share(_SPARE_BOOT, row, took.get(_SPARE_BOOT) or took.get(_BOOT), now)
-        row = replace(row, status=StepStatus.WAITING)  # the drain itself has not begun
+        row = replace(row, status=StepStatus.WAITING)  # the drain itself has not started
     if row.order == _REPLACED and plan.takes_over:
         yield _share(_SPARE_STOP, row, took.get(_SHUTDOWN), now)
         row = replace(row, status=StepStatus.WAITING)
@@ -223,7 +231,7 @@ def _parts(
         yield _share(_LEASES, row, took.get(_LEASES), now)
     elif row.order == _HOLD and isinstance(wait_s := row.progress.get("lease_wait_s"), int | float):
         yield _share(_LEASES, row, _Took(wait_s, 0.0, 1), now)
-        row = replace(row, status=StepStatus.WAITING)  # the hold itself has not begun
+        row = replace(row, status=StepStatus.WAITING)  # the hold itself has not started
     if row.order == _DRAIN:
         yield _drain_left(row, _drain_takes(plan, took.get(_DRAIN), paces), paces, now)
     else:
@@ -231,7 +239,6 @@ def _parts(
 
 
 def _drain_left(row: StepRow, took: _Took | None, paces: _Paces, now: datetime) -> _Part | None:
-    """Return the rest of an evacuation."""
     if row.status is StepStatus.RUNNING and row.begin is not None:
         size_bytes, copies = row.progress.get("bytes_left"), row.progress.get("shards_left")
         left_s = None
@@ -245,7 +252,7 @@ def _drain_left(row: StepRow, took: _Took | None, paces: _Paces, now: datetime) 
 
 
 def _drain_takes(plan: NodePlan, took: _Took | None, paces: _Paces) -> _Took | None:
-    """Return the time for the copies of this node, or the mean of all nodes if their size is unknown."""
+    """Estimate the time to evacuate this node, falling back to the mean of all nodes if its data size is unknown."""
     if took is None or plan.leaving is None or paces.work_s is None:
         return took
     mean_s = _work(plan.leaving.size_bytes, plan.leaving.copies) * paces.work_s
@@ -257,7 +264,7 @@ def _work(size_bytes: int, copies: object) -> int:
 
 
 def _share(order: int, row: StepRow, took: _Took | None, now: datetime) -> _Part | None:
-    """Return the rest of work that began with the row. None: nobody knows how long it takes."""
+    """Subtract the row's elapsed time from the expected duration. Return None if the duration is unknown."""
     if took is None:
         return None
     spent_s = max((now - row.begin).total_seconds(), 0.0) if row.status is StepStatus.RUNNING and row.begin else 0.0
@@ -265,7 +272,7 @@ def _share(order: int, row: StepRow, took: _Took | None, now: datetime) -> _Part
 
 
 def _final_balancing(task: Task, drain: _Took | None, paces: _Paces, now: datetime) -> _Part | None:
-    """Return the time for the final balancing: as the plan estimates it, or else as long as one evacuation."""
+    """Estimate the time left for the final rebalancing, from the plan or else from the duration of one evacuation."""
     if not task.plan.balances_at_end:
         return _Part(_BALANCING, 0.0, 0.0)
     if drain is None:
@@ -282,7 +289,10 @@ def _final_balancing(task: Task, drain: _Took | None, paces: _Paces, now: dateti
 
 
 def _balancing_takes(task: Task, drain: _Took, paces: _Paces) -> tuple[float, float]:
-    """Return mean and deviation in seconds, at the speed of evacuations or the recovery limit, if that is lower."""
+    """Return the mean and deviation of the rebalancing time in seconds.
+
+    The assumed rate is the lower of the evacuation speed and the recovery limit.
+    """
     if paces.work_s is None:
         return drain.mean_s, drain.deviation_s
     limits = (row.evidence.get("recovery_limit_before_bytes_per_s") for row in _drains(task))
@@ -295,10 +305,10 @@ def _balancing_takes(task: Task, drain: _Took, paces: _Paces) -> tuple[float, fl
 
 
 def _measured(task: Task) -> Mapping[int, _Took]:
-    """Return the times by order.
+    """Return duration statistics by sub-step number.
 
-    Some rows count only if there are no others: those tried more than once, the return of a canary, and a last sub-step
-    that evacuated a spare node. After a retry, a row that may have waited for it does not count at all.
+    Atypical rows are used only if there are no others: repeated attempts, a canary's rejoin, and a last sub-step that
+    evacuated a spare node. A row that may include the wait for a task retry is never used.
     """
     odd_ones = {(node.name, _REJOIN) for node in task.plan.nodes if node.canary}
     odd_ones |= {(node.name, _LAST) for node in task.plan.nodes if node.empties_spare}
@@ -322,7 +332,7 @@ def _measured(task: Task) -> Mapping[int, _Took]:
 
 
 def _spent_s(row: StepRow) -> float:
-    """Return the seconds of the sub-step itself, without the boot of a spare node or the wait for leases."""
+    """Return a sub-step's duration in seconds, excluding a spare node's boot and the wait for retention leases."""
     assert row.begin is not None, "it has ended"
     assert row.end is not None, "it has ended"
     spent_s = (row.end - row.begin).total_seconds()
@@ -343,12 +353,11 @@ def _took(seen: Sequence[float]) -> _Took:
 
 
 def _drains(task: Task) -> list[StepRow]:
-    """Return the finished evacuations."""
     return [row for row in task.succeeded if row.order == _DRAIN]
 
 
 def _seconds_per(moved: Callable[[StepRow], int], drains: Iterable[StepRow]) -> float | None:
-    """Return the seconds per unit that `moved` counts, over finished evacuations. None: they have moved nothing."""
+    """Return the seconds per unit of `moved` over the finished evacuations, or None if nothing has moved."""
     amount, spent_s = 0, 0.0
     for row in drains:
         if (some := moved(row)) > 0:
@@ -363,6 +372,6 @@ def _copies_moved(row: StepRow) -> int:
 
 
 def _work_moved(row: StepRow) -> int:
-    """Return 0 if the row has no bytes."""
+    """Return the bytes moved plus the per-copy overhead, or 0 if the row records no bytes."""
     moved = row.evidence.get("bytes_moved")
     return _work(moved, _copies_moved(row)) if isinstance(moved, int) and moved > 0 else 0

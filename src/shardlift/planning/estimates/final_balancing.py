@@ -1,4 +1,4 @@
-"""The shard copies that the engine moves by itself after the last node. Pure."""
+"""Estimation of the shard relocations that the engine performs after the last node is done."""
 
 from __future__ import annotations
 
@@ -16,15 +16,15 @@ _AT_ONCE, _AT_ONCE_DEFAULT = "cluster.routing.allocation.cluster_concurrent_reba
 
 # The engines' balancers accept a difference of one copy.
 _UNEVEN = 2
-# Only the ETA depends on it, and with a thousand nodes each move costs some milliseconds.
+# The limit on simulated moves. It affects only the ETA, and with 1,000 nodes each move costs several milliseconds.
 _BALANCED_MAX = 2_000
-# The estimate may be twice the truth.
+# The estimate may be up to twice the actual duration.
 _ERROR_MAX = 2
 
 
 @dataclass(frozen=True, slots=True)
 class _Moved:
-    """One move: the node that sends, the node that receives, and the bytes."""
+    """The source node, target node and size of one shard transfer."""
 
     source: Place
     target: Place
@@ -34,10 +34,10 @@ class _Moved:
 def final_balancing(state: State, settings: ClusterSettings, *, aware: bool) -> FinalBalancing:
     """Estimate what the engine moves once Shardlift has restored the cluster settings.
 
-    If the plan turns awareness of zones on (`aware`), copies that share a zone part first. Then the engine balances the
-    number of copies, `cluster_concurrent_rebalance` at a time.
+    If the plan enables zone awareness (`aware`), copies that share a zone are separated first. The engine then balances
+    the number of copies, `cluster_concurrent_rebalance` at a time.
 
-    `state`: the state after the last node; this function changes it. `settings`: the restored settings.
+    `state` is the state after the last node, and is modified in place. `settings` are the restored settings.
     """
     if aware:
         state.attributes = (state.zone_attribute,)
@@ -54,7 +54,10 @@ def final_balancing(state: State, settings: ClusterSettings, *, aware: bool) -> 
 
 
 def worth_waiting(takes_s: float, limit_s: float) -> bool:
-    """Whether the balancing may end within the limit. Otherwise a task would wait, and still leave moving shards."""
+    """Return whether rebalancing can plausibly finish within the timeout.
+
+    If not, the task would wait and still end with shards relocating.
+    """
     return takes_s <= _ERROR_MAX * limit_s
 
 
@@ -69,7 +72,7 @@ def _busiest(moves: Iterable[_Moved]) -> int:
 
 
 def _part(state: State, chooser: Chooser) -> Iterator[_Moved]:
-    """Move each surplus copy of a zone to the least loaded node that may have it."""
+    """Move each copy that violates zone awareness to the least loaded node that accepts it."""
     for group in state.groups.values():
         for copy in group.copies:
             if copy.place is None or awareness(state, copy, copy.place) is None:
@@ -80,7 +83,7 @@ def _part(state: State, chooser: Chooser) -> Iterator[_Moved]:
 
 
 def _even_out(state: State, chooser: Chooser) -> Iterator[_Moved]:
-    """Move copies from the node with most to the node with fewest, as long as the deciders allow it."""
+    """Move copies from the fullest node to the emptiest, as long as the deciders allow it."""
     light = [place for place in state.places.values() if place.present and place.holds_data]
     counts = {place: len(place.copies) for place in light}
     for _ in range(_BALANCED_MAX):

@@ -1,4 +1,4 @@
-"""The first estimate of the duration of a task, before it has measured any node. Pure."""
+"""The initial estimate of a task's duration, before any node has been measured."""
 
 from __future__ import annotations
 
@@ -6,19 +6,19 @@ from statistics import median
 
 from shardlift.model import Plan, SubStep, Task
 
-_NODE_LOW_S, _NODE_HIGH_S = 60, 240  # from the stop of a node until its shards are back, without what it must copy
-_COPY_LOW, _COPY_HIGH = 1.0, 2.5  # times the time that the recovery limit allows
-_LIMIT_BYTES = 40 * 2**20  # a second, the engines' default
+_NODE_LOW_S, _NODE_HIGH_S = 60, 240  # from a node's stop until its shards have recovered, excluding copy time
+_COPY_LOW, _COPY_HIGH = 1.0, 2.5  # multiples of the copy time at the recovery limit
+_LIMIT_BYTES = 40 * 2**20  # per second; the engines' default
 
 
 def guess_s(batches: int, size_bytes: int, limit_bytes: int | None = None) -> tuple[float, float]:
-    """Return a range for the restarts of so many batches, and for copies at this recovery limit."""
+    """Return low and high estimates, in seconds, for restarting the batches and copying data at the recovery limit."""
     copying_s = size_bytes / (limit_bytes or _LIMIT_BYTES)
     return batches * _NODE_LOW_S + copying_s * _COPY_LOW, batches * _NODE_HIGH_S + copying_s * _COPY_HIGH
 
 
 def restart_s(earlier: Task) -> float | None:
-    """Return the usual time of a node in this task, from its stop until it had caught up. Without a canary."""
+    """Return the median seconds from a node's stop until it caught up in an earlier task, excluding the canary."""
     spans = [
         (rows[SubStep.NODE_SHUTDOWN].begin, rows[SubStep.CLUSTER_REJOIN].end)
         for node in earlier.plan.nodes
@@ -29,7 +29,7 @@ def restart_s(earlier: Task) -> float | None:
 
 
 def batches_s(plan: Plan, node_s: float | None) -> tuple[float, ...]:
-    """Return a guess for each batch. `node_s`: of `restart_s`, if the cluster has had such a task."""
+    """Estimate the seconds that each batch takes. `node_s` comes from `restart_s`, if there is an earlier task."""
     each_s = (_NODE_LOW_S + _NODE_HIGH_S) / 2 if node_s is None else node_s
     sizes = (sum(node.leaving.size_bytes for node in batch if node.leaving) for batch in plan.batches)
     return tuple(each_s + guess_s(0, size)[0] for size in sizes)

@@ -1,4 +1,4 @@
-"""Whether to wait for the renewal of retention leases, or to let the engine copy the files again. Pure."""
+"""The trade-off between waiting for retention leases to renew and letting the engine copy shard files again."""
 
 from __future__ import annotations
 
@@ -9,21 +9,21 @@ from dataclasses import replace
 from shardlift.model import ClusterSettings, Recovery, RetainedCopy
 from shardlift.planning.estimates.recovery_rate import RECOVERY_LIMIT, limit_bytes
 
-# index.soft_deletes.retention_lease.sync_interval as the engines have it.
+# The engines' value of index.soft_deletes.retention_lease.sync_interval.
 LEASES_RENEWED_S = 30.0
 # The engine's timer is a little late, and a renewal needs a moment to reach the replicas.
 _LATE_S = 1.0
-# A second of copying counts twice: meanwhile shards have one copy less, and clients share disks and network.
+# Copy time counts double, because shards have one copy fewer and clients compete for disks and network.
 _COPYING_COUNTS = 2
 _USUAL_BYTES_PER_S = 40 << 20
-# The time of a smaller copy is mostly that of its beginning and end.
+# For a smaller copy, fixed overhead dominates the recovery time.
 _MEASURED_FROM_BYTES = 8 << 20
-# The engines look at the size of files only every 10 s, and count documents only after a refresh.
+# The engines update file sizes only every 10 s, and document counts only after a refresh.
 _DOCUMENT_BYTES = 1024
 
 
 def copy_rate(settings: ClusterSettings, recoveries: Iterable[Recovery]) -> float:
-    """Return bytes per second: the recovery limit, or what the cluster has reached so far if that is less."""
+    """Return the expected bytes per second: the lower of the recovery limit and the measured recovery rate."""
     limit = limit_bytes(settings.effective(RECOVERY_LIMIT) or "") or _USUAL_BYTES_PER_S
     timed = [one for one in recoveries if one.bytes >= _MEASURED_FROM_BYTES and one.took_ms > 0]
     if not timed:
@@ -36,19 +36,22 @@ def size_bytes(copies: Iterable[RetainedCopy]) -> int:
 
 
 def copying_s(copies: Iterable[RetainedCopy], bytes_per_s: float) -> float:
-    """Return how many seconds of waiting are as bad as the copying of these files."""
+    """Return the cost of copying these shards' files, expressed as seconds of waiting."""
     return _COPYING_COUNTS * size_bytes(copies) / bytes_per_s
 
 
 def renewed_within_s(copy: RetainedCopy) -> float:
-    """Return the seconds until the next renewal. Each index has its own timer, and the last renewal shows its beat."""
+    """Return the seconds until the copy's retention lease is next renewed.
+
+    Each index has its own timer, whose phase is derived from the last renewal.
+    """
     if copy.age_s is None:
         return LEASES_RENEWED_S
     return LEASES_RENEWED_S - max(copy.age_s - _LATE_S, 0) % LEASES_RENEWED_S
 
 
 def best_wait_s(copies: Iterable[RetainedCopy], bytes_per_s: float) -> float | None:
-    """Return the wait that saves the most time, None if each wait costs more than the copying that it saves."""
+    """Return the wait in seconds that saves the most time, or None if copying is always cheaper than waiting."""
     saved_s, best_gain_s, best_s = 0.0, 0.0, None
     for copy in sorted((one for one in copies if one.rebuilt), key=renewed_within_s):
         saved_s += copying_s([copy], bytes_per_s)
@@ -58,9 +61,9 @@ def best_wait_s(copies: Iterable[RetainedCopy], bytes_per_s: float) -> float | N
 
 
 def behind_again(looks: Sequence[tuple[float, Iterable[RetainedCopy]]], bytes_per_s: float) -> bool:
-    """Whether clients write so much within 30 s that the next node has to wait, too.
+    """Return whether clients write enough in 30 s that the next node must also wait for a lease renewal.
 
-    `looks` has the time of each look in seconds, on any clock, and the copies seen then.
+    Each sample holds a time in seconds, on any clock, and the copies observed at that time.
     """
     watched_s = looks[-1][0] - looks[0][0]
     grown: Counter[tuple[str, int]] = Counter()
@@ -68,7 +71,7 @@ def behind_again(looks: Sequence[tuple[float, Iterable[RetainedCopy]]], bytes_pe
     for _, copies in looks:
         for copy in copies:
             group = copy.index, copy.shard
-            # A renewal resets `behind`, and nobody knows what clients wrote before it.
+            # A renewal resets `behind`, so the writes just before it are unknown.
             grown[group] += max(copy.behind - seen[group].behind, 0) if group in seen else 0
             seen[group] = copy
     share = LEASES_RENEWED_S / watched_s if watched_s > 0 else 0.0

@@ -1,4 +1,4 @@
-"""How many indices the cluster will create during the upgrade, such as one for each day or by rollover. Pure."""
+"""Estimation of how many indices, such as daily or rollover indices, will be created during the upgrade."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ from shardlift.planning.rules.rule_input import warns
 
 RULE = "new_indices_due"
 _WEEK = timedelta(days=7)
-# With fewer days, somebody has set the cluster up, restored a snapshot, or rebuilt indices.
+# Indices created on fewer days than this indicate a one-time event: cluster setup, a restore or an index rebuild.
 _DAYS_MIN = 3
 
 
 def new_indices_findings(cluster: str, seen: Observation, duration_s: float) -> tuple[Finding, ...]:
-    """Return a warning if new indices with replicas are due within that time, at the pace of the last seven days."""
+    """Return a warning if new indices with replicas are expected within `duration_s`, based on the last seven days."""
     created = [at for index in seen.indices if index.replicas for at in _created(index) if seen.at - at < _WEEK]
     expected = round(len(created) * duration_s / _WEEK.total_seconds())
     if not expected or len({at.date() for at in created}) < _DAYS_MIN:

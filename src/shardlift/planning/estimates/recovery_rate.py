@@ -1,7 +1,7 @@
-"""How fast shard copies may move: the engines' limit of recoveries, raised while no node is busy. Pure.
+"""Adaptive control of the shard recovery rate limit, which is raised while no node is busy.
 
-The limit (`indices.recovery.max_bytes_per_sec`) protects clients. Shardlift doubles it only while every node has room,
-and halves it as soon as one is busy. If the load of a node is unknown, Shardlift restores the old limit.
+The limit (`indices.recovery.max_bytes_per_sec`) protects clients. Shardlift doubles it only while every node has spare
+capacity, and halves it as soon as one is busy. If a node's load is unknown, the original limit is restored.
 """
 
 from __future__ import annotations
@@ -18,25 +18,22 @@ from shardlift.planning.rules.cluster_state import load_figures
 RECOVERY_LIMIT = "indices.recovery.max_bytes_per_sec"
 _UNITS = {"b": 0, "k": 1, "kb": 1, "m": 2, "mb": 2, "g": 3, "gb": 3, "t": 4, "tb": 4, "p": 5, "pb": 5}
 _SIZE = re.compile(r"(\d{1,15}(?:\.\d{1,15})?)([a-z]{1,2})")
-# A node is busy from the limits of the rule load_low on, and calm below half of them. In between, the recovery limit
-# stays: recoveries are a load of their own, so it would go up and down all the time.
+# A node is busy at the thresholds of the load_low rule, and calm below half of them. In between, the limit is left
+# unchanged. Recoveries add load themselves, so it would otherwise oscillate.
 _CALM_SHARE = 0.5
-# A healthy heap goes up and down below three quarters.
+# Healthy heap usage fluctuates below 75%.
 _HEAP_CALM_PERCENT, _HEAP_BUSY_PERCENT = 75, 85
-# If a gate only just holds, the limit does not go up.
+# The limit is not raised while a latency gate is close to its threshold.
 _LATENCY_CALM_SHARE = 0.8
 _LATENCIES = frozenset({"search_latency_ms", "write_latency_ms"})
-# A full disk does not get better if copies move more slowly.
+# Slower recoveries do not help a full disk.
 _NO_LOAD = frozenset({"disk_percent"})
-# Elasticsearch gives nodes of these tiers alone a limit by their memory, as long as nobody sets one.
+# By default, Elasticsearch derives the limit from the memory size on nodes that have only these data tiers.
 _OWN_LIMIT = frozenset({"data_cold", "data_frozen"})
 
 
 class Load(StrEnum):
-    """How busy the nodes are.
-
-    `ALARM`: the load of a node is unknown, or above a gate of the task.
-    """
+    """The load level of the nodes. `ALARM` means that a node's load is unknown or exceeds one of the task's gates."""
 
     CALM = "calm"
     FAIR = "fair"
@@ -46,14 +43,14 @@ class Load(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class LoadSeen:
-    """The load of the busiest node. `why`: its name and value, unless all nodes are calm."""
+    """The load level of the busiest node. `why` gives the node name and the metric, unless all nodes are calm."""
 
     load: Load
     why: str = ""
 
 
 def next_limit_bytes(base_bytes: int, present_bytes: int, load: Load, factor: int) -> int:
-    """Return the next limit in bytes per second, from `base_bytes` up to `factor` times that."""
+    """Return the next recovery limit in bytes per second, between `base_bytes` and `factor` times that value."""
     wanted = {
         Load.CALM: present_bytes * 2,
         Load.FAIR: present_bytes,
@@ -64,9 +61,10 @@ def next_limit_bytes(base_bytes: int, present_bytes: int, load: Load, factor: in
 
 
 def judge_load(before: tuple[NodeSeen, ...], now: tuple[NodeSeen, ...], gates: Gates) -> LoadSeen:
-    """Return the load between two readings. `before` may be empty. CALM needs both readings of every node.
+    """Classify the cluster load between two readings.
 
-    Only the gates of the task limit latencies, since only its people know what is slow.
+    `before` may be empty, but CALM requires both readings of every node. Latency is limited only by the task's gates,
+    because only the operator knows what counts as slow.
     """
     if not now:
         return LoadSeen(Load.ALARM, "the node load is unknown")
@@ -87,10 +85,11 @@ def judge_load(before: tuple[NodeSeen, ...], now: tuple[NodeSeen, ...], gates: G
 def base_limit_bytes(
     chosen: str | None, configured: Mapping[str, str | None], default: str | None, nodes: tuple[NodeSeen, ...]
 ) -> int | None:
-    """Return the limit of all nodes in bytes per second. None: there is no limit, or not the same one on all nodes.
+    """Return the recovery limit of all nodes in bytes per second, or None if it is unlimited or not uniform.
 
-    `chosen`: the cluster setting, if any. `configured`: the value in the configuration file, by name of each node that
-    has answered. `default`: the engine's default.
+    `chosen`: the cluster setting, if any.
+    `configured`: the value in the configuration file of each node that responded, by node name.
+    `default`: the engine's default.
     """
     if chosen is not None:
         return limit_bytes(chosen)
@@ -106,12 +105,12 @@ def base_limit_bytes(
 
 
 def limit_text(size_bytes: int) -> str:
-    """Return the limit in bytes, a unit that people do not use. So we recognize our own value."""
+    """Format a recovery limit in bytes. Operators do not use that unit, so Shardlift can recognize its own value."""
     return f"{size_bytes}b"
 
 
 def limit_bytes(text: str) -> int | None:
-    """Return the bytes of a limit in the engines' notation. None: it is no limit, or unlimited."""
+    """Parse a limit such as `40mb` into bytes. Return None if it is invalid or unlimited."""
     found = _SIZE.fullmatch(text.strip().lower())
     if found is None or found[2] not in _UNITS:
         return None
@@ -124,7 +123,7 @@ def _own_limit(node: NodeSeen) -> bool:
 
 
 def _figures(node: NodeSeen) -> Iterator[tuple[str, float | None, float, float]]:
-    """Yield the name of a figure, its value, and its limits: calm below the first, busy from the second."""
+    """Yield the name, value, calm threshold and busy threshold of each load metric."""
     for what, value, limit in load_figures(node):
         yield what, value, limit * _CALM_SHARE, limit
     yield "heap percent", node.heap_used_percent, _HEAP_CALM_PERCENT, _HEAP_BUSY_PERCENT

@@ -1,1 +1,1 @@
-"""Which release may follow which, and which indices must be rebuilt in between. Pure."""
+"""Upgrade paths: the supported version transitions, and the indices that must be rebuilt along the way."""

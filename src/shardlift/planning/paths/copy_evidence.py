@@ -1,7 +1,7 @@
-"""Decides whether an account can copy an index completely, so that the original may be deleted. Pure.
+"""Checks that an account can copy an index completely, so that the original can be deleted safely.
 
-A copy reads through the account's security filters, and so does every search that could check it. The evidence
-therefore comes from the account's roles and from shard statistics, which no filter changes.
+A copy reads through the account's security filters, and so does every search that could verify it. The evidence
+therefore comes from the account's roles and from shard statistics, which filters do not affect.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _PROTECTED_INDEX = (
 
 @dataclass(frozen=True, slots=True)
 class CopyObstacle:
-    """Why a copy of an index could be incomplete."""
+    """A reason why the copy of an index could be incomplete."""
 
     reason: str
     evidence: str
@@ -44,10 +44,11 @@ def find_filter_obstacle(index: IndexBody, filters: ReadFilters) -> CopyObstacle
 
 
 def find_visibility_obstacle(*, stored: int, visible: int, only_empty: bool) -> CopyObstacle | None:
-    """Return an obstacle if the account can read no document, or no field.
+    """Return an obstacle if the account cannot read any document or any field.
 
-    `stored`: the documents in the shard statistics, including nested ones. `visible`: those that a search counts.
-    `only_empty`: a search returned only documents without fields.
+    `stored`: the document count in the shard statistics, including nested documents.
+    `visible`: the document count that a search reports.
+    `only_empty`: whether a search returned only documents without fields.
     """
     if stored and not visible:
         evidence = f"its shards store {counted(stored, 'document')}, but a search finds none"
@@ -58,7 +59,7 @@ def find_visibility_obstacle(*, stored: int, visible: int, only_empty: bool) -> 
 
 
 def build_protection_obstacle(refusal: str) -> CopyObstacle:
-    """Return the obstacle of an account that could set a write block, but not remove it."""
+    """Return the obstacle for an account that can set a write block but not remove it."""
     return CopyObstacle(
         "the account may not change its settings, so writes could stay blocked", refusal, _PROTECTED_INDEX
     )

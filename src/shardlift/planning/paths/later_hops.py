@@ -1,4 +1,4 @@
-"""The findings that today's cluster already has for a later hop of its upgrade path. Pure."""
+"""Projection of the current cluster onto a later hop of its upgrade path, so that rules can check that hop early."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from shardlift.planning.rules.rule_input import RuleInput
 
 
 def foreseen(rule_input: RuleInput, planned: tuple[PlannedHop, ...], source: Image) -> RuleInput:
-    """Return the rule input for the last hop in `planned`, as if all earlier hops were done.
+    """Return the rule input for the last hop in `planned`, as if all earlier hops were complete.
 
-    All nodes then run `source`, old indices are rebuilt, and the cluster settings that `source` has dropped are gone. A
-    full-cluster restart has also cleared the transient ones. All else is as today. The caller replaces the image and
-    what is known of it.
+    All nodes then run `source`, old indices are rebuilt, and the cluster settings that `source` removed are gone. A
+    full-cluster restart has also cleared the transient settings. Everything else is unchanged. The caller replaces the
+    image and the information about it.
     """
     return replace(
         rule_input,
@@ -36,7 +36,7 @@ def _later(seen: Observation, planned: tuple[PlannedHop, ...]) -> Observation:
         return replace(index, created_by=made[index.name][0], created_on=made[index.name][1], settings=settings)
 
     indices = tuple(rebuilt(index) if index.name in made else index for index in seen.indices)
-    # The engine's own check is about its next major version only. Each hop asks it again when it begins.
+    # The engine's deprecation check covers only its next major version. Each hop repeats it when it starts.
     readiness = None if seen.readiness is None else replace(seen.readiness, deprecations=())
     return replace(seen, nodes=nodes, indices=indices, readiness=readiness)
 

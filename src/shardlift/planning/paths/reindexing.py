@@ -1,7 +1,7 @@
-"""Which indices Shardlift rebuilds so that a newer version can open them, and the new index of each. Pure.
+"""Planning of the index rebuilds that allow a newer version to open old indices.
 
-Everything that a later process must know is in the cluster: the name of the new index follows from the old one, and its
-mapping says which index it replaces (`_meta.shardlift`).
+Everything needed to resume is stored in the cluster: the new index's name is derived from the old one, and its mapping
+records which index it replaces (`_meta.shardlift`).
 """
 
 from __future__ import annotations
@@ -34,19 +34,19 @@ from shardlift.text.printed import request
 from shardlift.text.readable import size
 from shardlift.text.remedy import advise, join_remedies
 
-# Documents a second. The least is not low, because clients may have to wait until they can write again.
+# Documents per second. The minimum is fairly high, because clients may be unable to write until the copy finishes.
 RATE_FIRST, RATE_LEAST, RATE_MOST = 4_000, 1_000, 1_000_000
-_FIRST_WITHOUT_TYPES = Version(7, 0, 0)  # `_reindex` of 6.8 keeps the types that 7 no longer has
+_FIRST_WITHOUT_TYPES = Version(7, 0, 0)  # `_reindex` in 6.8 preserves mapping types, which version 7 removed
 _FIRST_MODIFY = Version(7, 16, 0)  # OpenSearch has no `_data_stream/_modify`
 _NAME_MAX_BYTES = 255
 _OWN_NAME = re.compile(r"(\.?)rebuilt-\d+-(.+)")
-# The engine sets these itself, or refuses them for a new index.
+# The engine sets these itself, or rejects them for a new index.
 _NOT_COPIED = re.compile(
     r"archived\..*|index\.(uuid|creation_date|provided_name|history\.uuid|version\..*|resize\..*|shrink\..*|blocks\..*"
     r"|verified_before_close|verified_read_only|frozen|search\.throttled|soft_deletes\.enabled|translog\.retention\..*|mapper\.dynamic"
     r"|mapping\.single_type|routing\.allocation\.initial_recovery\..*)"
 )
-# These would change the documents again while they are copied, or let a lifecycle policy act on a half-filled index.
+# These would process the documents again during the copy, or let a lifecycle policy act on an incomplete index.
 _LATE = frozenset({"index.default_pipeline", "index.final_pipeline", "index.lifecycle.name"})
 # Only an index that is paused and closed can stop following.
 _UNFOLLOW = ("POST {}/_ccr/pause_follow", "POST {}/_close", "POST {}/_ccr/unfollow", "POST {}/_open")
@@ -59,7 +59,7 @@ def too_old(seen: Observation, image: Image) -> tuple[IndexSeen, ...]:
 
 
 def useless(seen: Observation, image: Image) -> str | None:
-    """Return why a new index on the present version would be too old as well, or cannot be made. None: it helps."""
+    """Return why rebuilding indices on the current version is impossible or would not help, or None if it helps."""
     oldest = min(seen.nodes, key=lambda node: node.release)
     if oldest.engine is EngineKind.ELASTICSEARCH and oldest.version < _FIRST_WITHOUT_TYPES:
         return f"Shardlift can only rebuild indices on Elasticsearch 7.0 or later, not on {oldest.version}"
@@ -67,7 +67,10 @@ def useless(seen: Observation, image: Image) -> str | None:
 
 
 def plan_rebuilds(seen: Observation, image: Image, bodies: Mapping[str, IndexBody]) -> ReindexPlan:
-    """Plan the indices that are too old, the smallest first. `bodies`: by name; closed indices may be missing."""
+    """Plan rebuilds of the indices that are too old, smallest first.
+
+    `bodies` maps index names to their definitions, and may omit closed indices.
+    """
     old = too_old(seen, image)
     sizes = {index.name: _size_bytes(seen, index.name) for index in old}
     rebuilds, findings = [], []
@@ -94,14 +97,14 @@ def exclude_rebuilds(plan: ReindexPlan, obstacles: Mapping[str, CopyObstacle]) -
 
 
 def list_not_in_snapshot(names: Iterable[str], seen: Observation) -> tuple[str, ...] | None:
-    """Return those of these indices that have no backup, or None if the snapshots could not be read."""
+    """Return the given indices that have no backup, or None if the snapshots could not be read."""
     return None if seen.snapshotted is None else tuple(name for name in names if name not in seen.snapshotted)
 
 
 def new_name(index: str, version: Version) -> str:
-    """Return the name of the index that replaces this one. An index that Shardlift has made keeps its first name.
+    """Return the name of the replacement index. For an index that was rebuilt before, the old prefix is replaced.
 
-    The name has a new beginning, so that index templates for `logs-*` do not add their settings and mappings.
+    A prefix is used so that index templates for `logs-*` do not add their settings and mappings.
     """
     own = _OWN_NAME.fullmatch(index)
     dot, name = (own[1], own[2]) if own else ("." if index.startswith(".") else "", index.removeprefix("."))
@@ -114,7 +117,7 @@ def survives_rebuild(key: str) -> bool:
 
 
 def new_body(old: IndexBody, new: str) -> IndexBody:
-    """Return the index to create. Its aliases and `late_settings` come once it has all documents."""
+    """Build the definition of the replacement index. Aliases and `late_settings` are added after the copy."""
     settings = {key: value for key, value in old.settings.items() if survives_rebuild(key) and key not in _LATE}
     mark = {"rebuilds": old.name, "uuid": old.settings.get("index.uuid"), "blocked": old.blocked, "unfiltered": True}
     meta = {**old.mappings.get("_meta", {}), "shardlift": mark}
@@ -122,7 +125,7 @@ def new_body(old: IndexBody, new: str) -> IndexBody:
 
 
 def find_template_settings(new: IndexBody) -> dict[str, None]:
-    """Return the removal of the pipelines and the policy that an index template added to an empty new index."""
+    """Return a settings update that removes the pipelines and policy that a template added to the empty new index."""
     return dict.fromkeys(sorted(_LATE & new.settings.keys()))
 
 
@@ -132,46 +135,50 @@ def stores_complete_source(index: IndexBody) -> bool:
 
 
 def mark_of(new: IndexBody) -> Mapping[str, Any]:
-    """Return what `new_body` has noted: `rebuilds`, `uuid`, and whether the old index was `blocked` before.
+    """Return the rebuild metadata that `new_body` stored in the index mapping.
 
-    `unfiltered` is missing if an earlier release began the copy, without checking the account's filters.
+    It contains `rebuilds`, `uuid`, and whether the old index was already `blocked`. `unfiltered` is missing if an
+    earlier release started the copy without checking the account's filters.
     """
     found = new.mappings.get("_meta", {}).get("shardlift", {})
     return found if isinstance(found, Mapping) else {}
 
 
 def replaces(new: IndexBody, old: IndexBody) -> bool:
-    """Return whether Shardlift has made the new index for exactly this old one."""
+    """Return whether Shardlift created the new index to replace the old one, matching both name and UUID."""
     mark = mark_of(new)
     return (mark.get("rebuilds"), mark.get("uuid")) == (old.name, old.settings.get("index.uuid"))
 
 
 def rollover_alias(index: IndexBody) -> str | None:
-    """Return the alias through which clients write to the index until its policy begins another one."""
+    """Return the rollover alias for which this index is the write index, or None."""
     wanted = {value for key, value in index.settings.items() if key.endswith(".rollover_alias")}
     writes = (alias for alias, fields in index.aliases.items() if fields.get("is_write_index") is True)
     return next((alias for alias in writes if alias in wanted and re.fullmatch(r".*-\d+", index.name)), None)
 
 
 def late_settings(old: IndexBody, *, blocked: bool, rolled_over_ms: int | None) -> dict[str, Any]:
-    """Return the settings that the new index gets once it has all documents. `blocked`: a person had blocked writes.
+    """Return the settings to apply to the new index once all documents are copied.
 
-    A lifecycle policy counts the age from the rollover of the old index, or from its creation if there was none. So
-    does the lifecycle of a data stream.
+    `blocked` means that an operator had blocked writes. Lifecycle policies and data stream lifecycles count the age
+    from the old index's rollover, or from its creation if it never rolled over.
     """
     found = {key: value for key, value in old.settings.items() if key in _LATE}
     managed = "index.lifecycle.name" in found
     if (managed or old.data_stream is not None) and "index.creation_date" in old.settings:
         date = "index.lifecycle.origination_date"
         found[date] = old.settings.get(date, rolled_over_ms or old.settings["index.creation_date"])
-        # Otherwise the policy would try to roll over an index that nobody writes to.
+        # Otherwise the policy would try to roll over an index that no longer receives writes.
         if managed and rolled_over_ms is not None:
             found["index.lifecycle.indexing_complete"] = "true"
     return found | ({WRITE_BLOCK: "true"} if blocked else {})
 
 
 def new_aliases(old: IndexBody) -> dict[str, Mapping[str, Any]]:
-    """Return the aliases of the new index: those of the old one, and its name. Nobody uses names that we have made."""
+    """Return the aliases for the new index: the old index's aliases, plus its name.
+
+    A name that Shardlift generated is omitted, because clients do not use it.
+    """
     if _OWN_NAME.fullmatch(old.name):
         return dict(old.aliases)
     hidden = {"is_hidden": True} if str(old.settings.get("index.hidden")).lower() == "true" else {}
@@ -179,13 +186,13 @@ def new_aliases(old: IndexBody) -> dict[str, Mapping[str, Any]]:
 
 
 def next_rate(rate: int, load: Load) -> int:
-    """Return how many documents a second the engine may copy from now on."""
+    """Return the reindex rate in documents per second, adjusted for the current load."""
     wanted = {Load.CALM: rate * 2, Load.FAIR: rate, Load.BUSY: rate // 2, Load.ALARM: RATE_LEAST}[load]
     return max(RATE_LEAST, min(wanted, RATE_MOST))
 
 
 def _has_writers(body: IndexBody) -> bool:
-    """Whether clients may write to the index. They write to the newest index of a data stream or of a rollover."""
+    """Return whether clients may write to the index. In a data stream or rollover series, they use the newest one."""
     rolled_over = any(alias.get("is_write_index") is False for alias in body.aliases.values())
     return not (body.blocked or body.data_stream is not None or rolled_over or rollover_alias(body))
 
@@ -196,7 +203,7 @@ def _size_bytes(seen: Observation, index: str) -> int | None:
 
 
 def _problems(seen: Observation, index: IndexSeen, body: IndexBody, oldest: NodeSeen) -> Iterator[Finding]:
-    """Yield each reason why Shardlift cannot build this index again."""
+    """Yield a finding for each reason why the index cannot be rebuilt."""
     for reason, evidence, remedy in (*_state(seen, index), *_kind(index, seen), *_content(index, body, oldest)):
         yield _refusal(index.name, reason, evidence, remedy)
 
@@ -214,7 +221,8 @@ def _state(seen: Observation, index: IndexSeen) -> Iterator[tuple[str, str, str]
             advise("{}, then try again; or {}", request("POST {}/_open", index.name), delete_index(index.name)),
         )
     if found := [key for key in _OTHER_BLOCKS if index.settings.get(key) == "true"]:
-        # With a block of its metadata, the engine accepts only a request that lifts such a block, and nothing else.
+        # While metadata is blocked, the engine accepts only a request that removes such a block and changes nothing
+        # else.
         lifts = join_remedies(" and ", (put_index(index.name, key, None) for key in found))
         yield ("an index block prevents it", f"{' and '.join(found)}: true", lifts + ", then try again")
     missing = [
@@ -288,7 +296,7 @@ def _content(index: IndexSeen, body: IndexBody, oldest: NodeSeen) -> Iterator[tu
 
 
 def _free_bytes(seen: Observation) -> int | None:
-    """Return the free bytes of all data nodes, without those that must stay free. None if a disk is unknown."""
+    """Return the total free bytes below the low watermark on all data nodes, or None if any disk is unknown."""
     free = 0
     for node in seen.nodes:
         if node.holds_data:

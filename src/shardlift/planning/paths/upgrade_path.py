@@ -1,4 +1,4 @@
-"""The upgrade path from one release to another, in hops that `hop_allowed` permits. Pure."""
+"""The search for a sequence of supported upgrades from one release to another."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ Release = tuple[EngineKind, Version]
 def find_upgrade_path(
     start: Release, target: Image, images: Iterable[Image], via: Sequence[Image] = ()
 ) -> tuple[Image, ...]:
-    """Return the image of each hop, `target` last. Empty: there is no upgrade path.
+    """Return the image of each hop, ending with `target`, or an empty tuple if there is no upgrade path.
 
-    The path has as few hops as possible. Of several paths, the one with the newest release after the first hop wins,
-    then after the second. `via`: images that it must include, in order.
+    The shortest path wins. Ties go to the newest release after the first hop, then after the second. `via` lists images
+    that the path must include, in order.
     """
-    # Of several images of a release, the most recommended.
+    # If a release has several images, use the one with the highest priority.
     stops = {(image.engine, image.version): image for image in sorted(images, key=lambda image: image.priority)}
     at, way = start, list[Image]()
     for goal in (*via, target):
@@ -32,9 +32,9 @@ def find_upgrade_path(
 
 
 def next_release(running: Collection[Release], images: Iterable[Image]) -> Release:
-    """Return the newest release of the running engine that one hop reaches, or else the running one.
+    """Return the newest release of the same engine that a single upgrade can reach, or else the current release.
 
-    A cluster that runs two releases first finishes that upgrade.
+    A cluster that runs two releases must finish that upgrade first.
     """
     newest = max(running, key=lambda one: (one[0] is EngineKind.OPENSEARCH, one[1]))
     if len(set(running)) > 1:
@@ -44,7 +44,10 @@ def next_release(running: Collection[Release], images: Iterable[Image]) -> Relea
 
 
 def _part(start: Release, goal: Image, stops: Collection[Image]) -> tuple[Image, ...]:
-    """Search the releases breadth first. Only the last hop may lead to another image of the same release."""
+    """Find the shortest upgrade path by breadth-first search.
+
+    Only the last hop may lead to a different image of the same release.
+    """
     ways: dict[Release, tuple[Image, ...]] = {start: ()}
     met = {start}
     while ways:
@@ -64,7 +67,7 @@ def _part(start: Release, goal: Image, stops: Collection[Image]) -> tuple[Image,
 
 
 def _newest_first(way: tuple[Image, ...]) -> tuple[tuple[bool, Version], ...]:
-    # OpenSearch follows Elasticsearch, though its numbers begin anew.
+    # OpenSearch succeeds Elasticsearch, although its version numbers start over.
     return tuple((image.engine is EngineKind.OPENSEARCH, image.version) for image in way)
 
 
@@ -75,8 +78,8 @@ def _allowed(release: Release, image: Image) -> bool:
 def plan_hops(start: Release, way: Sequence[Image], indices: Iterable[IndexSeen]) -> tuple[PlannedHop, ...]:
     """Return the hops of a path, each with the indices that must be rebuilt right before it.
 
-    An index is rebuilt as late as possible: on a newer release, it lasts for more hops. If nobody knows which version
-    created it, it counts as too old for the first hop.
+    An index is rebuilt as late as possible, because it then stays compatible for more hops. An index whose creation
+    version is unknown counts as too old for the first hop.
     """
     sources = [start, *((image.engine, image.version) for image in way)]
     known = {index.name: index for index in indices}

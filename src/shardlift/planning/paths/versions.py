@@ -1,6 +1,6 @@
-"""Which version may follow which, and which old indices a version can open.
+"""Version compatibility: the supported upgrades, and the oldest indices that each version can open.
 
-Sources: the Elastic and OpenSearch upgrade guides and the join checks of both engines (JoinTaskExecutor), gathered in
+Sources: the Elastic and OpenSearch upgrade guides and the join checks of both engines (JoinTaskExecutor), collected in
 docs/paths.md.
 """
 
@@ -25,7 +25,7 @@ _SOURCES: dict[
     (_ES, 8): ((_ES, Version(7, 17, 0), Version(9, 0, 0)),),
     (_ES, 9): ((_ES, Version(8, 19, 0), Version(10, 0, 0)),),
     (_ES, 9, 0): ((_ES, Version(8, 18, 0), Version(10, 0, 0)),),
-    # Between 7.0 and OpenSearch, the first message of a connection is not understood.
+    # The transport handshake fails between Elasticsearch 7.0 and OpenSearch.
     (_OS, 1): (
         (_ES, Version(6, 8, 0), Version(7, 0, 0)),
         (_ES, Version(7, 1, 0), Version(7, 11, 0)),
@@ -46,7 +46,7 @@ _OLDEST_INDEX: dict[tuple[EngineKind, int], tuple[Version | None, Version | None
     (_OS, 3): (None, Version(2, 0, 0)),
 }
 
-# The same for indices to which nobody can write.
+# The same limit for read-only indices.
 _OLDEST_READ_ONLY: dict[tuple[EngineKind, int], Version] = {(_ES, 9): Version(7, 0, 0)}
 
 _BREAKING = {
@@ -58,7 +58,7 @@ _FIRST_IN_ORDER = 8
 
 
 def hop_allowed(engine: EngineKind, version: Version, to_engine: EngineKind, to_version: Version) -> str | None:
-    """Why a rolling upgrade cannot go from the first version to the second. None: it can."""
+    """Return why a rolling upgrade between the two versions is not supported, or None if it is."""
     if engine is to_engine and to_version < version:
         return f"{to_version} is older than {version}, and an older engine cannot read data written by a newer one"
     major, minor = to_version.major, to_version.minor
@@ -78,14 +78,14 @@ def hop_allowed(engine: EngineKind, version: Version, to_engine: EngineKind, to_
 
 
 def breaking_changes(running: Iterable[tuple[EngineKind, Version]], image: Image) -> str | None:
-    """Return the vendor's page about what a new major version changes for clients. None if it is no new one."""
+    """Return the URL of the vendor's breaking changes, or None if the major version stays the same."""
     if all((engine, version.major) == (image.engine, image.version.major) for engine, version in running):
         return None
     return _BREAKING[image.engine]
 
 
 def oldest_index(engine: EngineKind, created_by: EngineKind, created_on: Version, to_version: Version) -> str | None:
-    """Why the target (`engine`, `to_version`) cannot open an index of this origin. None: it can."""
+    """Return why the target version cannot open an index created on the given version, or None if it can."""
     bounds = _OLDEST_INDEX.get((engine, to_version.major))
     if bounds is None:
         return f"Shardlift does not support {engine} {to_version.major}"
@@ -98,7 +98,7 @@ def oldest_index(engine: EngineKind, created_by: EngineKind, created_on: Version
 
 
 def cannot_open(image: Image, index: IndexSeen) -> str | None:
-    """Why the image cannot open this index. None: it can."""
+    """Return why the image cannot open the index, or None if it can."""
     if index.created_by is None or index.created_on is None:
         return "the version that created it is unknown"
     if index.read_only and opens_read_only(image, index):
@@ -107,7 +107,7 @@ def cannot_open(image: Image, index: IndexSeen) -> str | None:
 
 
 def opens_read_only(image: Image, index: IndexSeen) -> bool:
-    """Whether the image can open this index if nobody can write to it."""
+    """Return whether the image could open the index if it were read-only."""
     oldest = _OLDEST_READ_ONLY.get((image.engine, image.version.major))
     if oldest is None or index.created_by is not _ES or index.created_on is None or index.created_on < oldest:
         return False

@@ -1,1 +1,1 @@
-"""The plan of a task: the order of its nodes, and the dry run of its moves. Pure."""
+"""Task plans: the node order and a dry run of the shard relocations."""

@@ -1,4 +1,4 @@
-"""The order of the nodes, and which of them stop together. Pure."""
+"""Ordering of nodes, and their grouping into batches that stop together."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ Batches = tuple[tuple[Node, ...], ...]
 
 
 def order_nodes(nodes: Iterable[Node], seen: Observation) -> tuple[Node, ...]:
-    """Return the nodes in their order.
+    """Sort the nodes into the order in which a task processes them.
 
-    1. Nodes that are out of the cluster: a repair makes nothing worse.
-    2. Nodes that are not master-eligible, tier by tier: a newer master may refuse an older node.
-    3. Master-eligible nodes, tier by tier. The elected master comes last, so that mastership moves only once.
+    1. Nodes that are missing from the cluster, because repairing them makes nothing worse.
+    2. Nodes that are not master-eligible, by tier, because a newer master may reject an older node.
+    3. Master-eligible nodes, by tier. The elected master comes last, so that the master changes only once.
 
-    Within a tier the order is zone by zone, the zone of the elected master last. So one zone soon has several upgraded
-    nodes, which can take the replicas that no older node may have.
+    Within a tier, nodes are ordered by zone, with the elected master's zone last. One zone then soon has several
+    upgraded nodes, which can take the replicas that older nodes cannot hold.
     """
     nodes = tuple(nodes)
     masters_node = next((node for node in nodes if node.name == seen.elected), None)
@@ -43,11 +43,11 @@ def order_nodes(nodes: Iterable[Node], seen: Observation) -> tuple[Node, ...]:
 
 
 def make_batches(rule_input: RuleInput) -> Batches:
-    """Return the nodes in order, in batches as large as the request allows and the rules prove safe.
+    """Group the ordered nodes into the largest batches that the request allows and the rules prove safe.
 
-    Nodes of a batch are in one zone and tier, keep their data, and share no shard. A batch has at most half of the data
-    nodes, and one master-eligible node or as many as `masters_at_once` allows. If a rule still objects, each node stops
-    alone.
+    The nodes of a batch are in the same zone and tier, keep their data, and share no shard. A batch contains at most
+    half of the data nodes, and one master-eligible node or as many as `masters_at_once` allows. If a rule still blocks
+    the result, nodes stop one at a time.
     """
     ordered = prefer_canary_without_ml(order_nodes(rule_input.to_stop, rule_input.seen), rule_input)
     singles = tuple((node,) for node in ordered)
@@ -60,7 +60,7 @@ def make_batches(rule_input: RuleInput) -> Batches:
 
 
 def why_alone(rule_input: RuleInput) -> str:
-    """Return why `make_batches` lets each node stop alone, though the strategy keeps the data."""
+    """Explain why nodes stop one at a time, even though the strategy would allow larger batches."""
     data = len(expected_data(rule_input))
     limit = min(rule_input.batch_size, data // 2)
     if limit < 2:  # noqa: PLR2004  (as above)
@@ -74,7 +74,8 @@ def why_alone(rule_input: RuleInput) -> str:
 
 def _grouped(rule_input: RuleInput, limit: int) -> Batches:
     seen, members = rule_input.seen, rule_input.seen.members
-    # Any two nodes share a shard with a copy on every data node. The rule checks that one started copy stays.
+    # Ignore indices with a copy on every data node, which any two nodes share. A rule checks that one started copy
+    # remains.
     everywhere = {index.name for index in seen.indices if index.expands_to_all}
     # Missing nodes are repaired first, so no master is missing when the first batch stops.
     masters = masters_at_once(rule_input, expected_masters(rule_input))
@@ -107,10 +108,10 @@ def _grouped(rule_input: RuleInput, limit: int) -> Batches:
 
 
 def _zone_by_zone(rule_input: RuleInput) -> list[Node]:
-    """Return the nodes tier by tier, then zone by zone. In a zone, master-eligible nodes come last.
+    """Sort the nodes by tier and then by zone, with master-eligible nodes last in each zone.
 
-    The elected master is the last of all. The master-eligible nodes of its zone and tier come right before it, so that
-    they can be its batch, unless a warmer tier also has master-eligible nodes.
+    The elected master is last overall. The master-eligible nodes of its zone and tier come right before it, so that
+    they can share its batch, unless a warmer tier also has master-eligible nodes.
     """
     seen = rule_input.seen
     nodes = rule_input.to_stop
@@ -140,7 +141,7 @@ def _place(rule_input: RuleInput, node: Node) -> tuple[bool, int, str]:
 
 
 def _zones_in_order(nodes: Iterable[Node], masters_node: Node | None) -> list[str]:
-    """Return the zones in the order of the nodes, that of the elected master last."""
+    """Return the zones in node order, with the elected master's zone last."""
     last = None if masters_node is None else masters_node.zone
     return sorted(dict.fromkeys(node.zone for node in nodes), key=lambda zone: zone == last)
 

@@ -1,4 +1,4 @@
-"""Handles what an evacuation leaves on the canary: machine learning jobs, and closed indices of old releases. Pure.
+"""Handling of what an evacuation leaves on the canary: machine learning jobs and closed indices of old releases.
 
 An allocation exclusion does not apply to jobs. A job on the canary saves model snapshots with a minimum version, and
 older nodes may refuse to open the job after a rejection.
@@ -32,7 +32,7 @@ def prefer_canary_without_ml(ordered: Sequence[Node], rule_input: RuleInput) -> 
 
 
 def canary_warnings(name: str | None, rule_input: RuleInput) -> tuple[str, ...]:
-    """Return what an operator must know before rejecting this canary."""
+    """Return warnings about the risks of rejecting this canary."""
     if name is None:
         return ()
     warnings = []

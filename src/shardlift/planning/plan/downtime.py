@@ -1,4 +1,4 @@
-"""The plan of an upgrade or a restart in which all nodes stop together. Pure."""
+"""Planning of a full-cluster restart, with or without an upgrade."""
 
 from __future__ import annotations
 
@@ -10,7 +10,10 @@ from shardlift.text.printed import named
 
 
 def downtime_plan(rule_input: RuleInput) -> Plan:
-    """Return one batch of all nodes, the master-eligible ones last. Each keeps its data, and nothing moves."""
+    """Return a plan with all nodes in one batch, master-eligible nodes last.
+
+    Nodes keep their data and no shard moves.
+    """
     members = rule_input.seen.members
     nodes = tuple(
         NodePlan(node.id, node.name, str(members[node.name].version) if node.name in members else "", fresh_data=False)
@@ -33,7 +36,7 @@ def downtime_plan(rule_input: RuleInput) -> Plan:
 
 
 def downtime_forecast(rule_input: RuleInput, plan: Plan) -> Forecast:
-    """Return its dry run: each copy waits on the disk of its node."""
+    """Return the dry run of a full-cluster restart, in which every shard copy stays on its node's disk."""
     nodes = tuple(
         NodeForecast(node.name, batch=1, drained=False, waiting=len(rule_input.seen.copies_on(node.name)))
         for node in plan.nodes

@@ -1,4 +1,4 @@
-"""The dry run of a whole plan: node by node, where every shard copy goes, and which cannot move. Pure."""
+"""The dry run of a plan, which predicts where each shard copy goes and which copies cannot move."""
 
 from __future__ import annotations
 
@@ -38,14 +38,14 @@ from shardlift.planning.rules.rule_input import RuleInput
 from shardlift.planning.rules.zones import held_settings
 
 _TARGETS_MAX = 8
-# So many moves the engine checks at once.
+# The number of moves that the engine validates in one request.
 _FIRST_MOVES_MAX = 100
 
 
 def plan_and_forecast(rule_input: RuleInput) -> tuple[Plan | None, Forecast | None, tuple[Finding, ...]]:
-    """Return the plan, its dry run, and the findings of both. There is no plan if a finding blocks.
+    """Return the plan, its dry run, and the findings of both. The plan is None if a finding blocks it.
 
-    The dry run takes place all the same, so that one answer has all obstacles. It is None if there is nothing to do.
+    The dry run is performed even then, so that one response lists all problems. It is None if there is nothing to do.
     """
     plan, dry_run, findings = _planned(rule_input)
     return plan, dry_run, with_downtime_offer(rule_input, findings)
@@ -72,7 +72,7 @@ def _planned(rule_input: RuleInput) -> tuple[Plan | None, Forecast | None, tuple
 
 
 def _with_amounts(plan: Plan, dry_run: Forecast) -> Plan:
-    """Return the plan with what the dry run has moved, for the ETA."""
+    """Return the plan annotated with the amounts of data that the dry run moved, for use in the ETA."""
     batches = tuple(
         tuple(replace(node, leaving=dry_run.leaving[node.name]) for node in batch) for batch in plan.batches
     )
@@ -80,7 +80,10 @@ def _with_amounts(plan: Plan, dry_run: Forecast) -> Plan:
 
 
 def forecast(rule_input: RuleInput, plan: Plan, on_move: Callable[[Move], None] | None = None) -> Forecast:
-    """Walk through the plan, with the forced zones of that time. `on_move` gets each move off an evacuated node."""
+    """Simulate the plan, using the forced zones that apply during the task.
+
+    `on_move` is called for each move off an evacuated node.
+    """
     release = (rule_input.image.engine is EngineKind.OPENSEARCH, rule_input.image.version)
     seen = replace(rule_input.seen, settings=held_settings(rule_input))
     state = build_state(seen, (*rule_input.cluster.nodes, *spare_nodes(plan, rule_input)), release)
@@ -88,10 +91,10 @@ def forecast(rule_input: RuleInput, plan: Plan, on_move: Callable[[Move], None] 
 
 
 def _leaves(rule_input: RuleInput) -> Callable[[Copy], bool]:
-    """Return which copies leave a node that keeps the others.
+    """Return a predicate that selects the copies to move off a node that is only partly evacuated.
 
-    In a restart, these are the ones that are single now. The model knows too little of a node under repair to see all
-    replicas return to it, and that must not refuse a restart.
+    In a restart, only copies that are already unreplicated move. The model knows too little about a node under repair
+    to predict that all its replicas return, and that must not block a restart.
     """
     if rule_input.kind is not TaskKind.REBOOTING:
         return lambda copy: copy.last
@@ -101,7 +104,7 @@ def _leaves(rule_input: RuleInput) -> Callable[[Copy], bool]:
 
 @dataclass(slots=True)
 class _Tally:
-    """Counts for one node, from the moment it closes until it is back."""
+    """The counters for one node, from the start of its evacuation until it rejoins."""
 
     copies: int = 0
     size_bytes: int = 0
@@ -151,11 +154,11 @@ class _Walk:
         self._obstacles = Obstacles(state)
         self._first_moves: list[Move] = []
         self._leaving: dict[str, Leaving] = {}
-        # The last evacuated nodes are empty, and take the copies of the next ones.
+        # The most recently evacuated nodes are empty, so they receive the copies of the next ones.
         self._freshest: tuple[Place, ...] = ()
 
     def run(self, settings: ClusterSettings) -> Forecast:
-        """`settings`: the values before the task, which apply again after it."""
+        """Simulate all batches. `settings` are the values from before the task, which are restored after it."""
         nodes = [node for number, batch in enumerate(self._plan.batches, start=1) for node in self._take(batch, number)]
         return Forecast(
             strategy=self._plan.strategy,
@@ -216,7 +219,7 @@ class _Walk:
                 bring_back(self._state, self._chooser, self._state.places[name])
 
     def _hand_over(self, node: NodePlan, place: Place) -> None:
-        """The node returns with the data folder of the spare node, and so with its copies."""
+        """Give the node the spare node's data directory and its shard copies, if the plan calls for that."""
         if node.spare is None or not node.takes_over:
             return
         spare = self._state.places[node.spare]
@@ -227,7 +230,7 @@ class _Walk:
         spare.joining = True
 
     def _empty_spare(self, node: NodePlan, place: Place, tally: _Tally) -> None:
-        """The copies on the spare node move to the node or to others, and the spare node leaves."""
+        """Move the spare node's copies to this node or to others, and remove the spare node."""
         if node.spare is None or not node.empties_spare or node.has_temporary_master:
             return
         spare = self._state.places[node.spare]

@@ -1,4 +1,4 @@
-"""The explicit moves that evacuate a node now. Pure."""
+"""Planning of the explicit shard moves that evacuate a node in the cluster's current state."""
 
 from __future__ import annotations
 
@@ -19,9 +19,9 @@ Group = tuple[str, int]
 class Departures:
     """The relocations that evacuate a node.
 
-    `moves`: in the order in which they should begin. `sizes_bytes`: the size of each.
-
-    `stuck`: findings about copies that cannot move, one for each index and decider.
+    `moves`: the relocations, in the order in which they should start.
+    `sizes_bytes`: the size of each.
+    `stuck`: findings about copies that cannot move, one per index and decider.
     """
 
     moves: tuple[Move, ...]
@@ -38,11 +38,11 @@ def departures(
     first: Collection[str] = (),
     closed: Collection[str] = (),
 ) -> Departures:
-    """Return the moves that take the copies of these shards off `source`.
+    """Plan the moves that take the copies of the given shards off `source`.
 
-    The nodes `first` are the first choice, then the `preferred` ones: nodes that are upgraded, so that nothing moves
-    twice. Nodes in `closed` get nothing. Large copies move first, which ends soonest. With segment replication, the
-    primary moves after its replicas, since an older node may be unable to read the segments of a newer one.
+    Targets are chosen from `first`, then from `preferred`, the upgraded nodes, so that nothing moves twice. Nodes in
+    `closed` receive nothing. Large copies move first, which minimizes the total time. With segment replication, the
+    primary moves after its replicas, because an older node may be unable to read a newer node's segments.
     """
     release = rule_input.image.engine is EngineKind.OPENSEARCH, rule_input.image.version
     state = build_state(rule_input.seen, rule_input.cluster.nodes, release)

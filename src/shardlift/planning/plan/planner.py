@@ -1,4 +1,4 @@
-"""The plan of an upgrade, or of another task that stops nodes one by one."""
+"""Planning of upgrades and other tasks that stop nodes one at a time."""
 
 from __future__ import annotations
 
@@ -18,9 +18,9 @@ from shardlift.planning.rules.zones import forced_zones, turns_aware
 
 
 def plan_upgrade(rule_input: RuleInput) -> tuple[Plan | None, tuple[Finding, ...]]:
-    """Return the plan and all findings. There is no plan if a finding blocks.
+    """Return the plan and all findings. The plan is None if a finding blocks it.
 
-    The plan leaves out nodes that already run the image. A batch is one node, unless the request allows larger ones.
+    Nodes that already run the image are skipped. Each batch has one node, unless the request allows more.
     """
     findings = check_plan(rule_input)
     plan = draft_plan(rule_input)
@@ -39,12 +39,12 @@ def _mark_unrestorable(plan: Plan, findings: tuple[Finding, ...]) -> Plan:
 
 
 def draft_plan(rule_input: RuleInput) -> Plan:
-    """Return the plan without asking whether it is allowed. The dry run needs it in any case."""
+    """Build the plan without checking whether it is allowed, because the dry run needs a plan either way."""
     if rule_input.downtime:
         return downtime_plan(rule_input)
     members = rule_input.seen.members
     batches = make_batches(rule_input)
-    # A node that is repaired cannot be the canary: nobody would wait with a node missing.
+    # A node under repair cannot be the canary, because a task should not wait while a node is missing.
     ordered = (node.name for batch in batches for node in batch)
     first = next((name for name in ordered if name in members), None) if rule_input.canary else None
     plan = Plan(

@@ -1,4 +1,4 @@
-"""For the strategy `surge`: which nodes share a spare node, and how Shardlift removes it in the end. Pure."""
+"""Planning for the `surge` strategy: which nodes share a spare node, and how it is removed at the end."""
 
 from __future__ import annotations
 
@@ -14,13 +14,14 @@ _MASTERS = frozenset({"master", "cluster_manager"})
 
 
 def with_spares(plan: Plan, rule_input: RuleInput) -> Plan:
-    """Return the plan with a spare node for each run of evacuated nodes of one tier, and of one zone with awareness.
+    """Add a spare node to the plan for each sequence of evacuated nodes in one tier (and one zone, with awareness).
 
-    The copies of the first node move to the spare node, and those of the next node to the first, which is upgraded by
-    then. Nodes without data, and nodes that are repaired, have no spare node.
+    The first node's copies move to the spare node, and the next node's copies move to the first, which is upgraded by
+    then. Nodes without data and nodes under repair have no spare node.
 
-    The last node of a run takes over the data folder of the spare node, which moves no byte. Both are away then, so
-    each shard needs another copy, and the spare node must not have a vote. Otherwise the copies move.
+    The last node of a sequence takes over the spare node's data directory, so no data moves. Both nodes are down at
+    that point, so each shard needs another copy and the spare node must not have a vote. Otherwise the copies are
+    relocated.
     """
     nodes = {node.name: node for node in rule_input.cluster.nodes}
     aware = bool(rule_input.seen.settings.effective(AWARE_OF))
@@ -44,13 +45,13 @@ def with_spares(plan: Plan, rule_input: RuleInput) -> Plan:
 
 
 def needs_master(rule_input: RuleInput) -> bool:
-    """Whether the spare node must be master-eligible, since too few nodes are."""
+    """Return whether the spare node must be master-eligible, because the cluster has too few such nodes."""
     masters = expected_masters(rule_input) - rule_input.spares
     return 1 < len(masters) < MASTERS_MIN and any(node.name in masters for node in rule_input.to_stop)
 
 
 def spare_roles(first: Node, *, votes: bool) -> tuple[str, ...]:
-    """Return the roles of the spare node that replaces `first`: the same, without the vote."""
+    """Return the roles for a spare node: those of `first`, without the master role unless `votes` is set."""
     if votes:
         return first.roles
     return tuple(role for role in first.roles if role not in _MASTERS) or ("data", "ingest")
@@ -69,7 +70,7 @@ def spare_nodes(plan: Plan, rule_input: RuleInput) -> tuple[Node, ...]:
 
 
 def _spare_of(node: Node, rule_input: RuleInput, *, aware: bool) -> str:
-    """Return the same name for every task, so that a later one finds a spare node that an earlier one has left."""
+    """Return a deterministic spare node name, so that a later task can find a spare that an earlier one left behind."""
     member = rule_input.seen.node(node.name)
     level = tier(node, member)
     zones = f"-{node.zone}" if aware else ""

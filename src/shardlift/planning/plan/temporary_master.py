@@ -1,4 +1,4 @@
-"""The temporary master: it votes while dedicated masters change zones, joins first and leaves last. Pure."""
+"""Planning of the temporary master, which joins first, votes while dedicated masters change zones, and leaves last."""
 
 from __future__ import annotations
 
@@ -13,16 +13,17 @@ _MASTERS = ("cluster_manager", "master")
 
 
 def with_temporary_master(plan: Plan, rule_input: RuleInput) -> Plan:
-    """Return the plan with a temporary master for the masters that change zones. Each of them then moves alone.
+    """Add a temporary master to the plan if masters change zones, and give each of those masters its own batch.
 
-    If one of three masters is away, the next failure ends all writes. With a fourth, three vote all the time. It starts
-    in the new zone of the first master. If `temporary_master_problem` has an objection, the plan stays as it is.
+    While one of three masters is down, another failure would stop all writes. With a fourth, three can always vote. The
+    temporary master starts in the first master's new zone. The plan is unchanged if `temporary_master_problem` reports
+    a problem.
     """
     moved = moved_masters(rule_input)
     order = [node.name for node in plan.nodes if node.name in moved]
     if not order or temporary_master_problem(rule_input) is not None:
         return plan
-    # Every task uses this name, and so finds a temporary master that an earlier task has left.
+    # Every task uses this name, so that it can find a temporary master that an earlier task left behind.
     name = f"{spare_prefix(rule_input.cluster)}master"
     zone = rule_input.to_zones[order[0]]
 
@@ -39,6 +40,6 @@ def with_temporary_master(plan: Plan, rule_input: RuleInput) -> Plan:
 
 
 def temporary_master_roles(node: Node, member: NodeSeen | None) -> tuple[str, ...]:
-    """Return the master role alone, in the word that this engine uses for it."""
+    """Return only the master role, under the name that the node's engine uses for it."""
     known = roles(node, member)
     return tuple(role for role in _MASTERS if role in known)[:1]

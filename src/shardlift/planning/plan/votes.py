@@ -1,8 +1,9 @@
-"""How a plan treats votes: how many master-eligible nodes a batch may have, and when a temporary master may join.
+"""Quorum planning: how many master-eligible nodes a batch may contain, and when a temporary master may join.
 
-Elasticsearch 7 and later, and OpenSearch, give an odd number of nodes a vote: five of six. After nodes have left, the
-master shrinks this voting configuration, if a majority of the old one agrees. So nodes that stop together count against
-the configuration in force, and nodes that stop one after the other do not. planning/safety.py has the proof.
+Elasticsearch 7 and later, and OpenSearch, give votes to an odd number of nodes, such as five of six. After nodes leave,
+the master shrinks this voting configuration if a majority of the old one agrees. Nodes that stop together therefore
+count against the current configuration, while nodes that stop one after another do not. See planning/safety.py for the
+proof.
 """
 
 from __future__ import annotations
@@ -18,20 +19,20 @@ _EXCLUSIONS_MAX, _EXCLUSIONS_DEFAULT = "cluster.max_voting_config_exclusions", 1
 
 
 def expected_electorate(rule_input: RuleInput) -> Electorate:
-    """Return who elects the master once all master-eligible nodes are in the cluster, as a plan can expect."""
+    """Return the nodes that are expected to elect the master once all master-eligible nodes have joined."""
     masters = expected_masters(rule_input)
     minimum = rule_input.seen.settings.effective(MINIMUM_MASTERS) if lacks_voting(rule_input.seen.nodes) else None
     return by_minimum(masters, masters - _only_vote(rule_input), minimum)
 
 
 def masters_at_once(rule_input: RuleInput, there: Collection[str]) -> int:
-    """Return how many of the master-eligible nodes `there` may stop together. At least one (rule of ECK).
+    """Return how many of the given master-eligible nodes may stop together. The minimum is one, as in ECK.
 
-    Nobody knows yet which nodes will have a vote. So the others must be a majority even if every node that stops has
-    one. Three of them must be electable, so that one more may fail after the voting configuration has shrunk. If it
-    does not shrink, only one node may stop.
+    The voters are not known in advance, so the remaining nodes must form a majority even if every stopped node has a
+    vote. Three of them must be electable, so that one more can fail after the voting configuration shrinks. If it does
+    not shrink automatically, only one node may stop.
 
-    If one of the nodes is the elected master, all of them need a voting exclusion, and the engine limits those.
+    If the batch includes the elected master, all its nodes need a voting exclusion, and the engine limits their number.
     """
     if lacks_voting(rule_input.seen.nodes) or rule_input.seen.settings.effective(_SHRINK) == "false":
         return 1
@@ -43,9 +44,9 @@ def masters_at_once(rule_input: RuleInput, there: Collection[str]) -> int:
 
 
 def moved_masters(rule_input: RuleInput) -> frozenset[str]:
-    """Return the names of the dedicated masters that will change zones. Each takes its vote away for a while.
+    """Return the names of the dedicated masters that will change zones, and so temporarily lose their vote.
 
-    A missing node does not count. The task repairs it before any other node stops.
+    Missing nodes are excluded, because the task repairs them before any other node stops.
     """
     members = rule_input.seen.members
     return frozenset(
@@ -59,10 +60,10 @@ def moved_masters(rule_input: RuleInput) -> frozenset[str]:
 
 
 def temporary_master_problem(rule_input: RuleInput) -> str | None:
-    """Why no temporary master may join while masters change zones. None: one may.
+    """Return why a temporary master cannot safely join, or None if it can.
 
-    Elasticsearch 6 counts to `discovery.zen.minimum_master_nodes`. With one more master, that number must still be a
-    majority. Otherwise two halves of the cluster could each elect a master, and both would take writes.
+    Elasticsearch 6 relies on `discovery.zen.minimum_master_nodes`, which must still be a majority with one more master.
+    Otherwise two halves of the cluster could each elect a master and accept writes.
     """
     if not lacks_voting(rule_input.seen.nodes):
         return None

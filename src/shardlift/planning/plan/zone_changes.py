@@ -1,4 +1,4 @@
-"""Which nodes change to which zone. Pure."""
+"""Assignment of nodes to new zones."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ from shardlift.model import InstanceType, Node
 
 
 def spread(nodes: Iterable[Node], zones: Sequence[str]) -> Mapping[str, str]:
-    """Return the new zone of each node that must move, so that the nodes of each type spread evenly over `zones`.
+    """Return the new zone of each node that must move to spread every node type evenly over `zones`.
 
-    As few nodes as possible move. If the numbers do not divide evenly, the fullest zones keep one node more. Nodes that
-    move go to the emptiest zone, the first named one in a tie.
+    As few nodes as possible move. If the numbers do not divide evenly, the fullest zones keep one extra node. A moving
+    node goes to the emptiest zone, or the first listed in a tie.
     """
     nodes = tuple(nodes)
     return {

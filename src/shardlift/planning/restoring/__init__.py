@@ -1,1 +1,1 @@
-"""What a restore does besides restoring indices, so that the application works again. Pure."""
+"""Planning for everything besides indices that an application needs after a snapshot restore."""

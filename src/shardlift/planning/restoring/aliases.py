@@ -1,4 +1,4 @@
-"""Which saved aliases a restore adds. It never changes where an existing alias writes."""
+"""Selection of the saved aliases to add after a restore. An existing alias's write index never changes."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _WRITES = "is_write_index"
 
 @dataclass(frozen=True, slots=True)
 class AliasChange:
-    """The actions of one `POST _aliases`."""
+    """The actions of one `POST _aliases` request."""
 
     alias: str
     actions: tuple[Body, ...]

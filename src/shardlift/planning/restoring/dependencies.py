@@ -1,4 +1,4 @@
-"""Which templates, pipelines, scripts and policies restored indices depend on, and which of them the target lacks."""
+"""Resolution of the templates, pipelines, scripts and policies that restored indices need and the target lacks."""
 
 from __future__ import annotations
 
@@ -25,7 +25,10 @@ Key = tuple[ObjectKind, str]
 
 @dataclass(frozen=True, slots=True)
 class Dependency:
-    """`user`: the index, data stream or object that refers to it. `optional`: that works without it, too."""
+    """A reference to a stored object.
+
+    `user` is the index, data stream or object that refers to it. If `optional` is set, the user also works without it.
+    """
 
     kind: ObjectKind
     name: str
@@ -40,13 +43,13 @@ class Dependency:
 def missing_dependencies(
     restored: Mapping[str, str], saved: ClusterObjects, target: ClusterObjects
 ) -> list[Dependency]:
-    """Return what the restored indices and data streams need, directly or not, and the target lacks.
+    """Return the direct and transitive dependencies of restored indices and data streams that the target lacks.
 
-    `restored`: the new names by the old ones.
+    `restored` maps old names to new ones.
     """
     todo = [*_of_restored(restored, saved, target)]
     found: dict[Key, Dependency] = {}
-    for one in todo:  # grows meanwhile
+    for one in todo:  # the list grows during iteration
         if one.key not in found:
             body = target.of_kind(one.kind).get(one.name, saved.of_kind(one.kind).get(one.name, {}))
             todo += _of_object(one.kind, one.name, body)
@@ -70,7 +73,7 @@ def in_creation_order(keys: Iterable[Key]) -> list[Key]:
 
 
 def creation_body(kind: ObjectKind, body: Body, *, typeless: bool) -> Body:
-    """Return the request body for a saved object. `typeless`: the target has no mapping types."""
+    """Build the request body that creates a saved object. Set `typeless` if the target has no mapping types."""
     if kind is ObjectKind.LEGACY_TEMPLATE and typeless:
         mappings = body.get("mappings", {})
         typed = len(mappings) == 1 and mappings.keys().isdisjoint(_MAPPING_KEYS)
@@ -106,7 +109,8 @@ def _of_restored(restored: Mapping[str, str], saved: ClusterObjects, target: Clu
         elif new in target.indices:
             yield from _of_settings(target.indices[new].settings, new)
             if old == new and new not in backing:
-                # The next index of its series needs them. A template that matches in the target has taken their place.
+                # The next index in the series needs the saved templates, unless a matching one in the target replaces
+                # them.
                 for kind, name in current.find_for_index(new) or earlier.find_for_index(new):
                     yield Dependency(kind, name, new, optional=True)
             if old == new and (policy := saved.ism_policies.get(old)):
@@ -138,7 +142,11 @@ def _of_object(kind: ObjectKind, name: str, body: Body) -> Iterator[Dependency]:
 
 
 def references(part: object, user: str) -> Iterator[Dependency]:
-    """Processors can be nested in `on_failure` and `foreach`. A name with a placeholder depends on the document."""
+    """Yield the ingest pipelines and stored scripts that a JSON body refers to.
+
+    The search is recursive, because processors can be nested in `on_failure` and `foreach`. A name with a placeholder
+    depends on the document, so it is skipped.
+    """
     for inner in part if isinstance(part, list) else ():
         yield from references(inner, user)
     for key, value in part.items() if isinstance(part, Mapping) else ():

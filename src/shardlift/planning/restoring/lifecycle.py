@@ -1,4 +1,4 @@
-"""Whether ILM or ISM would delete a restored index. Both count its age from the original dates."""
+"""Prediction of whether ILM or ISM would delete a restored index. Both count its age from the original dates."""
 
 from __future__ import annotations
 
@@ -20,9 +20,10 @@ _UNIT_MS = {"d": 86_400_000, "h": 3_600_000, "m": 60_000, "s": 1000, "ms": 1}
 
 @dataclass(frozen=True, slots=True)
 class Assignment:
-    """The lifecycle policy that applies to a restored index. `deletes`: it would delete the index within a day.
+    """The lifecycle policy that applies to a restored index.
 
-    `attached`: the policy manages the index already.
+    `deletes`: whether the policy would delete the index within a day.
+    `attached`: whether the policy already manages the index.
     """
 
     index: str
@@ -46,7 +47,7 @@ class Assignment:
 def find_assignments(
     restored: Mapping[str, str], saved: ClusterObjects, target: ClusterObjects, now_ms: int
 ) -> Iterator[Assignment]:
-    """Yield the policy of each restored index that has one. `restored`: the new names by the old ones."""
+    """Yield the lifecycle policy of each restored index that has one. `restored` maps old names to new ones."""
     streams = {index: stream for stream, members in target.data_streams.items() for index in members}
     write_indices, ism_templates = _find_write_indices(target), _IsmTemplates(target)
     for old, new in restored.items():
@@ -102,7 +103,7 @@ class _IsmTemplates:
         self._patterns = PatternIndex(template["index_patterns"] for _, template in self._templates)
 
     def find_policy(self, name: str, created_ms: int) -> str | None:
-        """Return the policy that ISM will attach by itself. It only takes indices that are newer than the template."""
+        """Return the policy that ISM will attach automatically. A template applies only to indices created after it."""
         candidates = [
             (template.get("priority", 0), policy)
             for policy, template in (self._templates[at] for at in self._patterns.find(name))
@@ -112,7 +113,10 @@ class _IsmTemplates:
 
 
 def _ism_deletion_ms(policy: Body, created_ms: int, rolled_ms: int) -> int | None:
-    """Return when the index can first reach a state that deletes it. Conditions other than age may hold already."""
+    """Return the earliest time at which an ISM policy can delete the index.
+
+    Conditions other than age are assumed to be met already.
+    """
     states = {state["name"]: state for state in policy.get("states", ())}
     reached, todo = {policy.get("default_state", ""): 0}, [policy.get("default_state", "")]
     for name in todo:  # a state is added again only with an earlier time
@@ -130,6 +134,6 @@ def _ism_deletion_ms(policy: Body, created_ms: int, rolled_ms: int) -> int | Non
 
 
 def _to_ms(value: str) -> int:
-    """Return 0 for anything but a number with an optional time unit."""
+    """Parse a number with an optional time unit into milliseconds. Return 0 if it is invalid."""
     found = _AGE.fullmatch(value)
     return int(found[1]) * _UNIT_MS.get(found[2] or "ms", 0) if found else 0

@@ -1,4 +1,4 @@
-"""Index patterns as the engines read them: only `*` is special."""
+"""Index pattern matching with the engines' syntax, in which only `*` is special."""
 
 from __future__ import annotations
 
@@ -18,7 +18,10 @@ def matches(pattern: str, name: str) -> bool:
 
 
 class PatternIndex:
-    """Finds the groups of patterns that match a name. It tries only patterns with the same literal prefix."""
+    """A lookup table for the pattern groups that match a name.
+
+    Only patterns with a matching literal prefix are tried.
+    """
 
     def __init__(self, groups: Iterable[Sequence[str]]) -> None:
         self._by_prefix: dict[str, list[tuple[int, str]]] = {}

@@ -1,4 +1,4 @@
-"""What an operator must provide after a restore, because Shardlift has no definition for it."""
+"""Messages about objects that the operator must provide after a restore, because no definition was saved."""
 
 from __future__ import annotations
 
@@ -27,7 +27,10 @@ def no_stream_template(stream: str) -> Missing:
 
 
 def detached(index: str, stream: str, engine: EngineKind) -> Missing:
-    """OpenSearch has no API that adds an index to a data stream."""
+    """Report a restored index that no longer belongs to its data stream.
+
+    OpenSearch has no API that adds an index to a data stream, so the remedy there is to reindex.
+    """
     if engine is EngineKind.ELASTICSEARCH:
         add = {"add_backing_index": {"data_stream": stream, "index": index}}
         remedy = request("POST _data_stream/_modify", body={"actions": [add]})

@@ -1,4 +1,4 @@
-"""Decides which gaps in a safety snapshot are acceptable, and describes them. Pure."""
+"""Checks and warnings for data that is missing from the safety snapshot taken before a restore."""
 
 from __future__ import annotations
 
@@ -33,13 +33,16 @@ def warn_about_unassigned(replaced: Collection[str], copies: Iterable[ShardCopy]
 
 
 def list_unsaved(replaced: Sequence[str], contents: Contents | None) -> tuple[str, ...]:
-    """Return the replaced indices that cannot be restored from the safety snapshot. `contents`: None without one."""
+    """Return the replaced indices that the safety snapshot cannot restore.
+
+    `contents` is None if there is no snapshot.
+    """
     saved = set() if contents is None else {*contents.indices} - contents.incomplete
     return tuple(index for index in replaced if index not in saved)
 
 
 def warn_about_unsaved(unsaved: Sequence[str]) -> tuple[str, ...]:
-    """Return the warning for the result of the restore."""
+    """Return a warning about replaced indices whose previous data was not saved, for the restore's result."""
     if not unsaved:
         return ()
     return (f"no safety snapshot has the previous data of {some([*map(named, unsaved)])}: it was not readable",)

@@ -1,4 +1,4 @@
-"""Which indices, data streams and feature states of a snapshot a request selects."""
+"""Selection of the indices, data streams and feature states to restore from a snapshot."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ from shardlift.planning.restoring.patterns import matches
 from shardlift.text.printed import named
 from shardlift.text.readable import some
 
-# Names with a dot belong to the engine and its plugins. So do these, which each cluster fills by itself.
+# Names that start with a dot belong to the engine and its plugins. Each cluster also fills the others automatically.
 SYSTEM = (".", "ilm-history-", "top_queries-")
-BACKING = (".ds-", ".fs-")  # the engines rename what follows these
+BACKING = (".ds-", ".fs-")  # the engines rename only the part after these prefixes
 AUDIT_LOG = "security-auditlog-"  # every secured OpenSearch cluster creates one a day
 SECURITY_FEATURE = "security"
 _SECURITY = (".security", ".opendistro_security")
@@ -26,9 +26,11 @@ _DATE = re.compile(r"\d{4}\.\d\d\.\d\d")
 
 @dataclass(frozen=True, slots=True)
 class Selection:
-    """`names`: indices and data streams. `streams`: the backing indices of each data stream in the snapshot.
+    """The parts of a snapshot that a request selects.
 
-    `left_out`: system indices that only a general pattern matches, and those with users and roles.
+    `names`: the selected indices and data streams.
+    `streams`: the backing indices of each data stream in the snapshot.
+    `left_out`: security indices, and system indices that only a general pattern matches.
     """
 
     names: tuple[str, ...]
@@ -37,7 +39,10 @@ class Selection:
 
 
 def select(contents: Contents, wanted: str, saved_streams: Mapping[str, Sequence[str]]) -> Selection:
-    """`wanted`: names and patterns joined by commas. Raises UsageError if it selects nothing, except for NO_INDICES."""
+    """Resolve a comma-separated list of names and patterns against a snapshot's contents.
+
+    Raise UsageError if nothing is selected, unless `wanted` is `NO_INDICES`.
+    """
     streams = _group_backing_indices(contents, saved_streams)
     backing = {index for members in streams.values() for index in members}
     known = [*(one for one in contents.indices if one not in backing), *streams]
@@ -65,7 +70,7 @@ def select(contents: Contents, wanted: str, saved_streams: Mapping[str, Sequence
 
 
 def select_features(contents: Contents, options: RestoreOptions) -> set[str]:
-    """Return the feature states that the options ask for. Raises UsageError if the snapshot lacks something."""
+    """Return the feature states to restore. Raise UsageError if the snapshot lacks any requested state."""
     if options.global_state and not contents.global_state:
         raise UsageError(
             "the snapshot was taken with include_global_state: false",
@@ -105,7 +110,7 @@ def _nothing_selected(wanted: str, left_out: Collection[str], contents: Contents
 
 
 def _group_backing_indices(contents: Contents, saved_streams: Mapping[str, Sequence[str]]) -> dict[str, list[str]]:
-    """Return the indices of each data stream in the snapshot, which does not record them."""
+    """Infer the backing indices of each data stream, because a snapshot does not record them."""
     saved: defaultdict[str, set[str]] = defaultdict(set)
     for stream, members in saved_streams.items():
         for index in members:
@@ -119,7 +124,10 @@ def _group_backing_indices(contents: Contents, saved_streams: Mapping[str, Seque
 
 
 def _derive_stream_names(index: str) -> Iterator[str]:
-    """Yield each possible NAME in `.ds-NAME-2026.01.05-000001`. The date is optional, and there can be a prefix."""
+    """Yield each possible data stream name for a backing index such as `.ds-NAME-2026.01.05-000001`.
+
+    The date is optional, and the index name can have a prefix.
+    """
     dated, _, generation = index.rpartition("-")
     undated, _, date = dated.rpartition("-")
     for marker in _BACKING_MARKER.finditer(dated) if generation.isdecimal() else ():

@@ -1,4 +1,4 @@
-"""Which templates of a cluster apply to an index or data stream."""
+"""Lookup of the index templates that apply to an index or data stream."""
 
 from __future__ import annotations
 

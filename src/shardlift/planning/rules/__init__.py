@@ -1,1 +1,1 @@
-"""Named rules: pure functions from what Shardlift observed to findings."""
+"""Rules: named, pure checks that turn the observed cluster state into findings."""

@@ -1,4 +1,4 @@
-"""The rule about cluster settings that the target does not know, and therefore archives."""
+"""The rule about cluster settings that the target version does not recognize, and therefore archives."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def no_archived_settings(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def dropped_settings(rule_input: RuleInput) -> dict[str, RemovedSetting]:
-    """Return the cluster settings, archived or not, that the target is known to have dropped."""
+    """Return the cluster settings, archived or not, that the target version is known to have removed."""
     settings, target = rule_input.seen.settings, rule_input.image
     return {
         key: entry

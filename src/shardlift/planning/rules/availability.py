@@ -26,7 +26,7 @@ from shardlift.text.printed import named, request
 from shardlift.text.readable import counted, some
 from shardlift.text.remedy import advise, join_remedies
 
-# The CSS contract: fewer data nodes than this cannot be upgraded through it (CSS.0074), because it empties each node.
+# The CSS API evacuates each node, so it rejects upgrades with fewer data nodes than this (CSS.0074).
 _DATA_NODES_MIN = 3
 _ACTIVE = "index.write.wait_for_active_shards"
 
@@ -207,9 +207,10 @@ def master_quorum(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def _election_problem(rule_input: RuleInput, masters: frozenset[str]) -> str | None:
-    """Why the nodes that stay could not elect: now, if the question is about one node; else at some node of the plan.
+    """Return why the remaining nodes could not elect a master, or None if they could.
 
-    A node that is out of the cluster takes no vote away when it is repaired. A plan repairs such nodes first.
+    For a single node this checks the current state, and for a plan it checks every stop. Repairing a missing node costs
+    no vote, and a plan repairs such nodes first.
     """
     seen = rule_input.seen
     if rule_input.repairing:
@@ -217,7 +218,7 @@ def _election_problem(rule_input: RuleInput, masters: frozenset[str]) -> str | N
     if rule_input.node is not None:
         minimum = seen.settings.effective(MINIMUM_MASTERS)
         return electorate(seen.nodes, seen.voting, minimum).problem(rule_input.mates | {rule_input.node.name})
-    # A temporary master is in the cluster while any of these is away.
+    # A temporary master is in the cluster while any of these is down.
     replaced = frozenset() if lacks_voting(seen.nodes) else moved_masters(rule_input)
     expected = expected_electorate(rule_input)
     going = [node.name for node in rule_input.to_stop if node.name in masters - replaced]
@@ -241,7 +242,7 @@ def last_started_copy(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def single_copies(rule_input: RuleInput, node: str) -> frozenset[Shard]:
-    """Return the shards that have no started copy if this node stops, after the repairs that come first."""
+    """Return the shards that would have no started copy if this node stopped, once planned repairs are done."""
     groups = rule_input.seen.groups
     shards = {copy.group for copy in rule_input.seen.copies_on(node)}
     copies = [copy for shard in shards for copy in groups[shard]]
@@ -274,10 +275,10 @@ def writes_go_on(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def only_copies(node: str, alone: list[str], indices: Iterable[IndexSeen] = (), other: str = "") -> Finding:
-    """Return the finding of `last_started_copy` about shards (`index[number]`) that only this node has started.
+    """Build the `last_started_copy` finding for shards (`index[number]`) whose only started copy is on this node.
 
-    `indices`: those that are known to exist. One that wants replicas already needs no request, which could only lower
-    their number. `other`: the end of the remedy, with another way out.
+    `indices` are the indices known to exist. No request is suggested for one that already has replicas configured,
+    because it could only reduce their number. `other` is an alternative to append to the remedy.
     """
     names = {shard.rpartition("[")[0] for shard in alone}
     bare = sorted((one for one in indices if one.name in names and not one.replicas), key=lambda one: one.name)

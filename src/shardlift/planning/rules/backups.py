@@ -1,4 +1,4 @@
-"""The rules that a cluster can be restored from its snapshots."""
+"""Rules that check whether a cluster can be restored from its snapshots."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from shardlift.text.remedy import advise
 
 _BACKUP_AGE_MAX = timedelta(days=2)
 _ADOPTED_DRIVERS = frozenset({ADOPTED, SSH, HERE, COMPOSE, COMPOSE_SSH})
-_CLOSED_SHARDS = Version(7, 2, 0)  # before, a snapshot with a closed index fails
+_CLOSED_SHARDS = Version(7, 2, 0)  # in earlier versions, a snapshot that includes a closed index fails
 
 
 @rule(RuleStage.PLAN, verified_if=lambda rule_input: rule_input.backup_check)
@@ -39,12 +39,15 @@ def indices_backed_up(rule_input: RuleInput) -> Iterator[Finding]:
     if rule_input.kind is TaskKind.UPGRADING:  # the other commands lack that option
         without = "omit --backup-check (in the CSS API, set indices_backup_check to false)"
     if rule_input.downtime and rule_input.kind is TaskKind.UPGRADING and not rule_input.keeps:
-        without = snapshot_option(rule_input)  # `way_back_exists` needs one, too
+        without = snapshot_option(rule_input)  # `way_back_exists` also requires a snapshot
     yield from snapshot_needed(rule_input, without)
 
 
 def snapshot_needed(rule_input: RuleInput, without: str) -> Iterator[Finding]:
-    """Yield what keeps the snapshots from restoring every index. `without`: another way out, if there is one."""
+    """Yield findings about anything that prevents restoring every index from a snapshot.
+
+    The second argument is an alternative remedy to offer, or an empty string.
+    """
     seen = rule_input.seen
     if seen.snapshotted is None:
         yield blocks(
@@ -119,7 +122,7 @@ def _verification_warnings(rule_input: RuleInput, repository: RepositorySeen) ->
 
 
 def repair_remedy(cluster: str) -> str:
-    """Return how to get a restorable snapshot after the cluster's own repository failed verification."""
+    """Return the remedy for a cluster whose own snapshot repository failed verification."""
     return advise(
         "give all nodes write access to the same storage; if snapshots were taken without it, register the repository "
         "at an empty location. Then verify it again with `shardlift snapshot create {}`",
@@ -134,12 +137,12 @@ def _repair(rule_input: RuleInput, repository: RepositorySeen) -> str:
 
 
 def rotation_remedy(cluster: str) -> str:
-    """Return how to get a restorable snapshot after a rollback."""
+    """Return instructions for getting a restorable snapshot after a rollback."""
     return advise("run `shardlift snapshot rotate {}`, then take a new snapshot", cluster)
 
 
 def snapshot_option(rule_input: RuleInput) -> str:
-    """Return the remedy that Shardlift takes a snapshot before the upgrade. Empty if it cannot."""
+    """Suggest the `--snapshot` option, or return an empty string if Shardlift cannot take a snapshot."""
     return "add --snapshot to take one first" if _has_own_repository(rule_input) else ""
 
 
@@ -170,7 +173,7 @@ def _why_missing(seen: Observation, missing: list[str]) -> str:
     if uncounted := list(dict.fromkeys(seen.uncounted[name] for name in missing if name in seen.uncounted)):
         said.append(some(uncounted))
     failures = (one.verification.failure for one in seen.repositories if one.verification and one.failed)
-    if failure := next(failures, ""):  # a refusal shows no warnings
+    if failure := next(failures, ""):  # warnings are not shown when a request is rejected
         said.append(failure)
     if read_only := [one.name for one in seen.repositories if one.read_only]:
         said.append(f"read-only repositories do not count: {some(read_only)}")
@@ -178,7 +181,7 @@ def _why_missing(seen: Observation, missing: list[str]) -> str:
 
 
 def _has_own_repository(rule_input: RuleInput) -> bool:
-    """Return whether Shardlift itself can take a snapshot. A cluster without an id is one that it does not know."""
+    """Return whether Shardlift can take a snapshot itself. A cluster without an ID is not registered."""
     cluster, own = rule_input.cluster, _find_own_repository(rule_input)
     if not cluster.id or cluster.driver not in _ADOPTED_DRIVERS:
         return bool(cluster.id) and not (own and (own.unsafe or own.failed))
@@ -196,7 +199,7 @@ def _works(repository: RepositorySeen) -> bool:
 
 
 def _take(rule_input: RuleInput) -> str:
-    """Return how to take a snapshot of all indices, into a repository that works."""
+    """Return instructions for taking a snapshot of all indices in a working repository."""
     cluster, seen = rule_input.cluster, rule_input.seen
     working = [one for one in seen.repositories if _works(one)]
     if _has_own_repository(rule_input):

@@ -1,4 +1,4 @@
-"""Rules about the state of the cluster: healthy, stable, and not too busy."""
+"""Rules about cluster health, stability and load."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ from shardlift.text.printed import request
 from shardlift.text.readable import some
 from shardlift.text.remedy import advise
 
-# Limits of the CSS load check, as its user guide gives them.
+# The limits of the CSS load check, from its user guide.
 _SEARCH_QUEUE_MAX = 1000
 _WRITE_QUEUE_MAX = 200
 _CPU_PERCENT_MAX = 90
 _LOAD_PER_PROCESSOR_MAX = 0.8
-# A busy cluster nearly always has a few. With more, the master does not keep up.
+# A busy cluster nearly always has a few pending tasks. More than this means that the master is falling behind.
 _PENDING_TASKS_MAX = 10
 
 
@@ -74,7 +74,7 @@ def cluster_healthy(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def _surplus_replicas(seen: Observation, name: str) -> str:
-    """Return the end of a remedy that gives up the unassigned replicas of the index, if that costs no other copy."""
+    """Return a remedy clause that drops the index's unassigned replicas, unless that would delete other copies."""
     index = next((one for one in seen.indices if one.name == name), None)
     groups = [copies for (owner, _), copies in seen.groups.items() if owner == name]
     placed = {sum(copy.node is not None and not copy.search_only for copy in copies) - 1 for copies in groups}
@@ -181,7 +181,7 @@ def load_low(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def load_figures(node: NodeSeen) -> tuple[tuple[str, float | None, float], ...]:
-    """Return the name of each load figure, its value (None: unknown), and the limit from which it is too high."""
+    """Return the name, value and limit of each of the node's load metrics. An unknown value is None."""
     load = None if node.load_1m is None or not node.processors else node.load_1m / node.processors
     return (
         ("search queue", node.search_queue, _SEARCH_QUEUE_MAX),

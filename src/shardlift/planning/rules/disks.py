@@ -1,4 +1,4 @@
-"""Rules about disks: room for the copies that leave a node, and the watermarks above which a node takes none."""
+"""Rules about disk watermarks and the space needed for relocated shard copies."""
 
 from __future__ import annotations
 
@@ -30,8 +30,8 @@ from shardlift.planning.rules.scope import RestartMode, RuleStage, rule
 from shardlift.planning.rules.zones import held_settings
 from shardlift.text.readable import counted, size
 
-# CSS asks for 20 % of the disk to stay free while one node's data sits on the others; also below the engines' own low
-# watermark of 85 %.
+# CSS requires 20% of the disk to stay free while the other nodes hold one node's data. This is also below the engines'
+# low watermark of 85%.
 _DISK_USED_MAX = 0.80
 # From these releases on, a single data node above the high watermark gets no new index. Elasticsearch applies the
 # watermarks to it, and OpenSearch sets cluster.blocks.create_index.
@@ -46,7 +46,10 @@ _Watermark = Callable[[ClusterSettings, int], int | None]
 
 @dataclass(slots=True)
 class _Pool:
-    """Disks of the nodes among which data moves, in bytes. `roomiest`: the two with the most free space."""
+    """The combined disk space, in bytes, of nodes that can exchange data.
+
+    `roomiest` lists the two nodes with the most free space.
+    """
 
     total: int = 0
     used: int = 0
@@ -156,7 +159,7 @@ def _pool(node: NodeSeen, attribute: str, forced: Collection[str]) -> object:
 def _too_full(rule_input: RuleInput, node: NodeSeen, pool: _Pool) -> str | None:
     sizes = [_size(rule_input.seen, copy) for copy in rule_input.seen.copies_on(node.name)]
     known = [one for one in sizes if one is not None]
-    # A copy of unknown size is somewhere in what the disk holds.
+    # If a copy's size is unknown, use the node's disk usage as an upper bound.
     need = sum(known) if len(known) == len(sizes) else max(node.disk_used_bytes or 0, sum(known))
     total = pool.total - (node.disk_total_bytes or 0)
     used = pool.used - (node.disk_used_bytes or 0) + need
@@ -172,7 +175,7 @@ def _too_full(rule_input: RuleInput, node: NodeSeen, pool: _Pool) -> str | None:
 
 
 def _size(seen: Observation, copy: ShardCopy) -> int | None:
-    """Its size in bytes. The engine names none for a copy that initializes: it will be as large as the others."""
+    """Return the copy's size in bytes. An initializing copy reports none, so use the shard's largest other copy."""
     if copy.size_bytes is None and copy.state is CopyState.INITIALIZING:
         return max(
             (other.size_bytes for other in seen.groups[copy.group] if other.size_bytes is not None), default=None
@@ -256,7 +259,7 @@ def _find_existing_problem(rule_input: RuleInput, node: NodeSeen, after: Cluster
 
 
 def _full_after_restart(rule_input: RuleInput, node: NodeSeen, settings: ClusterSettings) -> Iterator[Finding]:
-    """Yield what a full-cluster restart means for a node that is not known to be below the low watermark."""
+    """Yield findings about a full-cluster restart of a node whose disk usage is unknown or above the low watermark."""
     seen, free, total = rule_input.seen, node.disk_available_bytes, node.disk_total_bytes
     alone = len(expected_data(rule_input)) == 1
 

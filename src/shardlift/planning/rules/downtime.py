@@ -1,4 +1,4 @@
-"""Rules about a stop of all nodes together (`--downtime`)."""
+"""Rules for a full-cluster restart (`--downtime`)."""
 
 from __future__ import annotations
 
@@ -25,14 +25,14 @@ _RECOVER_AFTER_TIME = "gateway.recover_after_time"
 
 
 def needs_downtime(rule_input: RuleInput) -> bool:
-    """Return whether the cluster cannot go on while one of the nodes of an upgrade or a restart is away."""
+    """Return whether the cluster is too small for a rolling upgrade or restart."""
     if rule_input.kind not in {TaskKind.UPGRADING, TaskKind.REBOOTING}:
         return False
     return not can_roll(len(expected_masters(rule_input)), len(expected_data(rule_input)))
 
 
 def _offer(rule_input: RuleInput) -> str:
-    """Return the remedy for such a cluster."""
+    """Return a remedy that suggests `--downtime`, with the estimated duration."""
     some_only = rule_input.chosen is not None and len(rule_input.chosen) < len(rule_input.cluster.nodes)
     how = "restart all nodes with --downtime" if some_only else "use --downtime"
     source = "estimated" if rule_input.node_s is None else "based on the cluster's last task"
@@ -40,7 +40,7 @@ def _offer(rule_input: RuleInput) -> str:
 
 
 def with_downtime_offer(rule_input: RuleInput, findings: tuple[Finding, ...]) -> tuple[Finding, ...]:
-    """Return the findings of a plan. The first that refuses it for the size of the cluster offers a downtime."""
+    """Add a `--downtime` suggestion to the first finding that blocks the plan because the cluster is too small."""
     first = next((one for one in findings if one.severity is Severity.BLOCK and one.rule in _TOO_SMALL), None)
     if first is None or not needs_downtime(rule_input):
         return findings
@@ -159,7 +159,7 @@ def _as_upgraded(host: HostSeen, rule_input: RuleInput) -> HostSeen:
 
 
 def _too_high(host: HostSeen, prefix: str, have: dict[str, int]) -> str:
-    """Return the setting that wants more nodes than the cluster has. Empty if there is none."""
+    """Describe the setting that requires more nodes than the cluster has, or return an empty string."""
     for kind, number in have.items():
         value = host.settings.get(f"{prefix}{kind}", "")
         if value.isdecimal() and int(value) > number:

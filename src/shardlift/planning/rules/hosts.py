@@ -1,4 +1,4 @@
-"""Rules about versions, images and hosts: the hop, old indices, Java, plugins."""
+"""Rules about versions, images and hosts: supported upgrades, old indices, Java and plugins."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from shardlift.text.printed import request
 from shardlift.text.readable import release_name, some
 from shardlift.text.remedy import advise
 
-_REHEARSED = {  # how to report the answer, the reason, and the remedy
+_REHEARSED = {  # the finding constructor, reason and remedy for each rehearsal result
     "fails": (
         blocks,
         "the node failed to start with {image} in the rehearsal",
@@ -119,7 +119,7 @@ def version_hop_allowed(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def _unknown_release(rule_input: RuleInput) -> Iterator[Finding]:
-    """A mistyped version would otherwise be noticed only after the first node has stopped."""
+    """Warn about an unknown release, because a mistyped version would otherwise fail only after a node has stopped."""
     image, known = rule_input.image, releases(rule_input.image.engine)
     offered = any(str(image.version) in host.offered for host in rule_input.hosts.values())
     if image.sha256 or image.version in known or offered or not rule_input.waiting:
@@ -140,7 +140,7 @@ def _way_back(rule_input: RuleInput) -> str:
 
 
 def _third_version(rule_input: RuleInput, running: set[Version]) -> Iterator[Finding]:
-    """Elastic supports at most two versions in one cluster, also for a short time."""
+    """Block an upgrade that adds a third version. Elastic supports at most two in a cluster, even briefly."""
     image = rule_input.image
     if len(running) > 1 and image.engine is EngineKind.ELASTICSEARCH and image.version not in running:
         newest = f"elasticsearch:{max(running)}"
@@ -171,7 +171,7 @@ def index_compatible(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def _rebuild(rule_input: RuleInput, index: IndexSeen) -> str:
-    """Return how the target could open the index. Shardlift rebuilds indices only in clusters that it knows."""
+    """Return the remedy for an index that is too old. Shardlift can rebuild indices only in registered clusters."""
     cluster, name = rule_input.cluster, index.name
     if is_system(index) and not (cluster.id and disposable(index)):
         return rebuild_by_engine(index, rule_input.seen)
@@ -269,7 +269,7 @@ def target_starts(rule_input: RuleInput) -> Iterator[Finding]:
     configuration line that Shardlift will change. See `shardlift docs hosts#rehearsal`.
     """
     waiting = {node.name for node in rule_input.to_stop}
-    nodes: defaultdict[tuple[str, str], list[str]] = defaultdict(list)  # those with the same answer, by the answer
+    nodes: defaultdict[tuple[str, str], list[str]] = defaultdict(list)  # node names by rehearsal result
     for name, host in rule_input.hosts.items():
         # Without its plugins, the rehearsal cannot succeed. `hosts_ready` reports them.
         if host.rehearsal is not None and name in waiting and not _missing_plugins(host, rule_input.image):
@@ -284,7 +284,7 @@ def target_starts(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def _answers(rehearsal: Rehearsal, present: str) -> Iterator[tuple[str, str]]:
-    """Yield what the rehearsal has found: a key of `_REHEARSED`, and the evidence."""
+    """Yield each rehearsal result as a key of `_REHEARSED` and its evidence."""
     if rehearsal.starts is None:
         yield "unknown", rehearsal.cause
     elif not rehearsal.starts:
@@ -300,7 +300,7 @@ def _answers(rehearsal: Rehearsal, present: str) -> Iterator[tuple[str, str]]:
 
 
 def _engines_apart(rule_input: RuleInput) -> Iterator[Finding]:
-    """Yield nodes that run from the same folder of the same host. One cannot get a new engine while the other runs."""
+    """Block nodes that share an installation directory, because one cannot be upgraded while the other runs."""
     sharing: defaultdict[tuple[str, str], list[str]] = defaultdict(list)
     for node in rule_input.cluster.nodes:
         if node.name in rule_input.hosts:
@@ -319,9 +319,9 @@ def _package_obtainable(name: str, host: HostReport, image: Image, running: str)
     kind, version = host.installed.kind, str(image.version)
     offered = {*host.offered, *(number for number, file in host.sendable if file == kind)}
     if kind == "archive":
-        return  # Shardlift sends it
+        return  # Shardlift uploads the archive
     if host.installed.package != image.engine:
-        # Only the vendor's other packages, such as elasticsearch-oss, have the same folders, user and unit.
+        # Only the vendor's other packages, such as elasticsearch-oss, use the same directories, user and unit.
         same = host.installed.package.startswith(f"{image.engine}-") and host.home == f"/usr/share/{image.engine}"
         yield blocks(
             name,
@@ -375,7 +375,7 @@ def _unobtainable(name: str, host: HostReport, image: Image) -> Finding:
 
 
 def _plugins_obtainable(name: str, host: HostReport, image: Image) -> Iterator[Finding]:
-    """Yield the plugins that come neither with the package nor from Shardlift. Each release needs its own."""
+    """Report plugins whose target version is provided by neither the package nor Shardlift."""
     if missing := _missing_plugins(host, image):
         yield blocks(
             name,

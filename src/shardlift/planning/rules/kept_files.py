@@ -1,4 +1,4 @@
-"""Rules about the files that hosts keep after an upgrade with a downtime, so that all nodes can return."""
+"""Rules about the rollback data that hosts save during an upgrade with a full-cluster restart."""
 
 from __future__ import annotations
 
@@ -63,9 +63,9 @@ def way_back_exists(rule_input: RuleInput) -> Iterator[Finding]:
             evidence=cause,
             remedy=remedy,
         )
-    if not (rule_input.snapshot_first or rule_input.backup_check):  # `indices_backed_up` says the same
+    if not (rule_input.snapshot_first or rule_input.backup_check):  # `indices_backed_up` reports the same
         for one in snapshot_needed(rule_input, snapshot_option(rule_input)):
-            # A refusal shows no warnings, and the cause is often easier to remove than a snapshot is to take.
+            # A rejected request shows no warnings, and fixing the cause is often easier than taking a snapshot.
             causes = [f"{name}: {problem}" for name, problem in (rule_input.keep_problems or {}).items()][:1]
             evidence = "; ".join(filter(None, (one.evidence, *causes)))
             yield replace(one, reason=f"this upgrade cannot be rolled back, and {one.reason}", evidence=evidence)
@@ -80,7 +80,7 @@ def find_storage_problems(seen: Observation) -> dict[str, str]:
 
 
 def _obstacles(rule_input: RuleInput) -> Iterator[tuple[str, str, str]]:
-    """Yield why nothing is kept: the nodes, the cause, and the remedy."""
+    """Yield the nodes, cause and remedy for each reason why rollback data cannot be saved."""
     accept = "accept that this upgrade can only be undone by restoring a snapshot into a new cluster"
     if rule_input.keep_problems is None:
         yield (

@@ -18,18 +18,18 @@ from shardlift.text.remedy import advise, join_remedies
 
 _INDEX_ENABLE = "index.routing.allocation.enable"
 READ_ONLY = ("cluster.blocks.read_only", "cluster.blocks.read_only_allow_delete")
-_CREATE_INDEX_BLOCK = "cluster.blocks.create_index"  # of OpenSearch
+_CREATE_INDEX_BLOCK = "cluster.blocks.create_index"  # OpenSearch only
 _FLOOD_BLOCK, _READ_ONLY_BLOCK = "index.blocks.read_only_allow_delete", "index.blocks.read_only"
 _NEEDED_TO_START = (".kibana", ".opensearch_dashboards", ".security", ".opendistro_security")
 _FREE_DISK = "free up disk space if a node is above the high watermark, then "
-_STORE_MODE = "cluster.remote_store.compatibility_mode"  # of OpenSearch
+_STORE_MODE = "cluster.remote_store.compatibility_mode"  # OpenSearch only
 _BOOTSTRAP = frozenset({"cluster.initial_master_nodes", "cluster.initial_cluster_manager_nodes"})
 _EXCLUDE = "cluster.routing.allocation.exclude."
 
 
 @dataclass(frozen=True, slots=True)
 class ForeignExclude:
-    """An allocation exclusion that Shardlift has not set: its words, the nodes that match, and how to remove it."""
+    """An allocation exclusion set by another client, with its values, matching nodes and removal request."""
 
     key: str
     words: list[str]
@@ -38,7 +38,7 @@ class ForeignExclude:
 
 
 def foreign_excludes(rule_input: RuleInput) -> Iterator[ForeignExclude]:
-    """Yield every `cluster.routing.allocation.exclude.*` that matches nodes and is not ours."""
+    """Yield every `cluster.routing.allocation.exclude.*` setting that matches a node and was not set by this task."""
     settings = rule_input.seen.settings
     for key in sorted({*settings.persistent, *settings.transient, *settings.defaults}):
         if not key.startswith(_EXCLUDE):
@@ -188,6 +188,6 @@ def _find_write_blocks(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def removal(settings: ClusterSettings, keys: Iterable[str]) -> str:
-    """Return the request that removes these settings from the layers that have them."""
+    """Format a request that removes the given cluster settings, whether persistent or transient."""
     layers = {name: {key: None for key in keys if key in settings.layer(name)} for name in ("persistent", "transient")}
     return request("PUT _cluster/settings", body={name: found for name, found in layers.items() if found})

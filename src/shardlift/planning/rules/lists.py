@@ -1,4 +1,4 @@
-"""Lists the rules, and runs them: for a whole plan, for an order of batches, and before one node stops."""
+"""The list of all rules, and functions that run them for a plan, a batch order, or a single node."""
 
 from __future__ import annotations
 
@@ -131,9 +131,10 @@ def check_plan(rule_input: RuleInput) -> tuple[Finding, ...]:
 
 
 def check_single_node(rule_input: RuleInput) -> tuple[Finding, ...]:
-    """Return the findings for a rolling upgrade of one node: that it needs --downtime, and what would block that too.
+    """Check a rolling upgrade of a single-node cluster.
 
-    The rules about availability would only repeat that the node is alone.
+    Report that it needs --downtime, and anything that would block that too. The availability rules are skipped, because
+    they would only repeat that there is one node.
     """
     rules = tuple(rule for rule in PLAN_RULES if RestartMode.ROLLING in rule.mode)
     with_downtime = replace(rule_input, downtime=True, strategy=Strategy.IN_PLACE, canary=False)
@@ -148,7 +149,7 @@ def check_hosts(rule_input: RuleInput) -> tuple[Finding, ...]:
 
 
 def rules_held(rule_input: RuleInput, findings: Iterable[Finding]) -> tuple[str, ...]:
-    """Return the names of the rules without a finding. One that is switched off, or has seen nothing, does not hold."""
+    """Return the IDs of the rules that passed. A rule that is disabled or has no data does not count."""
     rules = (rule for rule in RULES if rule.can_verify(rule_input))
     if len(rule_input.cluster.nodes) == 1:  # see `check_single_node`
         rules = (rule for rule in rules if RestartMode.FULL_CLUSTER in rule.mode)
@@ -156,15 +157,15 @@ def rules_held(rule_input: RuleInput, findings: Iterable[Finding]) -> tuple[str,
 
 
 def check_node(rule_input: RuleInput) -> tuple[Finding, ...]:
-    """Return all findings about stopping `rule_input.node` now, or with a downtime all nodes."""
+    """Return all findings about stopping `rule_input.node` now, or all nodes in a full-cluster restart."""
     assert rule_input.node is not None, "the question is about one node"
     return _ask(NODE_RULES, rule_input)
 
 
 def check_batches(rule_input: RuleInput, batches: Iterable[Iterable[Node]]) -> tuple[Finding, ...]:
-    """Return all findings about an order: the nodes of a batch stop together, and the batches follow each other.
+    """Return all findings about a sequence of batches, where the nodes of each batch stop together.
 
-    Nodes of `rule_input.to_stop` that are in no batch count as coming last.
+    Nodes of `rule_input.to_stop` that are in no batch are assumed to come last.
     """
     return _ask(BATCH_RULES, replace(rule_input, node=None, batches=tuple(tuple(batch) for batch in batches)))
 

@@ -1,4 +1,4 @@
-"""Rules about what would keep a node from starting again on its host."""
+"""Rules about host problems that would prevent a node from starting again."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def node_can_start(rule_input: RuleInput) -> Iterator[Finding]:
             continue
         yield from check_installed_version(name, host, rule_input)
         yield from _password_found(name, host, rule_input)
-        if rule_input.kind is TaskKind.UPGRADING:  # it has `hosts_ready` and the rehearsal
+        if rule_input.kind is TaskKind.UPGRADING:  # covered by `hosts_ready` and the rehearsal
             continue
         yield from host_quiet(name, host, rule_input)
         if host.untried:
@@ -71,7 +71,10 @@ def _check_emptying(name: str, host: HostReport, rule_input: RuleInput) -> Itera
 
 
 def _password_found(name: str, host: HostReport, rule_input: RuleInput) -> Iterator[Finding]:
-    """Yield why the unit would not find the password. The vendors' units open its file even if nothing needs it."""
+    """Yield findings if the systemd unit could not read the keystore password at the next start.
+
+    The vendors' units open the password file even if the keystore does not need it.
+    """
     source, needed = host.password, host.keystore == "password"
     variable = f"{'OPENSEARCH' if rule_input.image.engine is EngineKind.OPENSEARCH else 'ES'}_KEYSTORE_PASSPHRASE_FILE"
     edit = command("sudo systemctl edit {}", host.unit or "UNIT")
@@ -112,10 +115,10 @@ def _password_found(name: str, host: HostReport, rule_input: RuleInput) -> Itera
 
 
 def host_quiet(name: str, host: HostReport, rule_input: RuleInput) -> Iterator[Finding]:
-    """Yield what could keep the node from coming back. Shardlift copes with the rest."""
+    """Yield findings about the host's unit, other programs, clock and certificates that could prevent a rejoin."""
     now_s, upgrades = rule_input.seen.at.timestamp(), rule_input.kind is TaskKind.UPGRADING
     unit = host.unit or "UNIT"
-    # Each removes only its own kind of mask. A masked unit cannot be enabled.
+    # Each unmask command removes only its own kind of mask. A masked unit cannot be enabled.
     unmask = command("sudo systemctl unmask {} && sudo systemctl unmask --runtime {}", unit, unit)
     enable = command("sudo systemctl enable {}", unit)
     if host.masked and not upgrades:

@@ -1,6 +1,6 @@
-"""Rules about the order: which nodes may stop together, and which must come first.
+"""Rules about node order: which nodes may stop together, and which must come first.
 
-They check `RuleInput.batches`, or `RuleInput.node` with its mates.
+They check `RuleInput.batches`, or `RuleInput.node` and the nodes that stop with it.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _TIER_NAMES = (*TIERS, "data", "without data", "dedicated masters")
 
 @dataclass(frozen=True, slots=True)
 class _Batch:
-    """Nodes that stop together. `away`: nodes that are out of the cluster at that time. Earlier batches are back."""
+    """Nodes that stop together. `away` lists the nodes that are down then, assuming earlier batches have rejoined."""
 
     nodes: tuple[Node, ...]
     away: frozenset[str]

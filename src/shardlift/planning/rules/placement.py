@@ -1,4 +1,4 @@
-"""Rules about where shard copies can go: enough nodes and zones, and indices that do not move like others."""
+"""Rules about shard placement: sufficient nodes and zones, and indices that cannot be relocated normally."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ from shardlift.text.remedy import advise
 
 _SHARDS_MAX = "cluster.max_shards_per_node"
 _SHARDS_MAX_DEFAULT = 1000
-_CLUSTER_SHARDS_MAX = "cluster.routing.allocation.total_shards_limit"  # of OpenSearch
+_CLUSTER_SHARDS_MAX = "cluster.routing.allocation.total_shards_limit"  # OpenSearch only
 _INDEX_SHARDS = 2  # one primary and its replica
 _MIGRATION_SHARDS = 10  # a migration of saved objects creates several indices
-_NEW_SHARDS_MIN = 100  # that the rollovers of a night may create
+_NEW_SHARDS_MIN = 100  # headroom for one night's rollovers
 _LIMIT_GROUP = "index.shard_limit.group"
-_FIRST_SHARDS_MAX = Version(7, 0, 0)  # 6.8 only logs that a limit is passed
+_FIRST_SHARDS_MAX = Version(7, 0, 0)  # 6.8 only logs a message when the limit is exceeded
 _FIRST_DANGLING = Version(7, 9, 0)
 _COPIES_LEFT_MIN = 2  # the loss of one more node then loses no data
 _WARM = Version(3, 0, 0)
@@ -50,7 +50,7 @@ def copies_fit(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def unfitting(rule_input: RuleInput) -> list[IndexSeen]:
-    """Return the indices for which `copies_fit` blocks."""
+    """Return the indices with more copies than the remaining nodes can hold, which `copies_fit` blocks."""
     room = evacuation_room(rule_input)
     if not rule_input.strategy.empties or (rule_input.kind is not TaskKind.UPGRADING and room >= _COPIES_LEFT_MIN):
         return []
@@ -58,12 +58,12 @@ def unfitting(rule_input: RuleInput) -> list[IndexSeen]:
 
 
 def evacuation_room(rule_input: RuleInput) -> int:
-    """Return how many data nodes can hold copies while one is away."""
+    """Return the number of data nodes that can hold shard copies while one node is down."""
     return len(expected_data(rule_input) - rule_input.spares) - (rule_input.strategy is not Strategy.SURGE)
 
 
 def replicas_needed(index: IndexSeen) -> int:
-    """Return the fewest replicas that the engine accepts: the lower bound of `auto_expand_replicas`, if it is set."""
+    """Return the index's minimum number of replicas, which is the lower bound of `auto_expand_replicas` if set."""
     if not index.expands:
         return index.replicas
     low = index.settings["index.auto_expand_replicas"].partition("-")[0]
@@ -145,7 +145,7 @@ def shard_limit_room(rule_input: RuleInput) -> Iterator[Finding]:
     settings, target, all_nodes = rule_input.seen.settings, rule_input.image, len(expected_data(rule_input))
     nodes = all_nodes if rule_input.downtime else evacuation_room(rule_input)
     if nodes < 1:
-        return  # data_nodes_minimum says so
+        return  # reported by data_nodes_minimum
     value = settings.effective(_SHARDS_MAX) or str(_SHARDS_MAX_DEFAULT)
     shards = sum(
         index.primaries * (index.replicas + 1)
@@ -175,7 +175,10 @@ def _suggest_limit(shards: int, nodes: int) -> int:
 
 
 def _find_exhausted_limit(rule_input: RuleInput, shards: int) -> Iterator[Finding]:
-    """Yield a warning if too few shards are left after the task. A full-cluster restart clears transient limits."""
+    """Warn if the shard limit leaves too little headroom after the task.
+
+    Transient limits are ignored for a full-cluster restart, which clears them.
+    """
     seen, target = rule_input.seen, rule_input.image
     if target.engine is EngineKind.ELASTICSEARCH and target.version < _FIRST_SHARDS_MAX:
         return

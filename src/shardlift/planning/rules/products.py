@@ -1,4 +1,4 @@
-"""Rules about products that keep their data in the cluster, and whose makers decide which release it may run."""
+"""Rules about products such as Wazuh and Graylog, which use the cluster and support only certain engine versions."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from shardlift.text.readable import some
 _OPENSEARCH_3 = Version(3, 0, 0)
 _WAZUH_INDEX = "wazuh-alerts-"
 _WAZUH_VERSIONS = "https://documentation.wazuh.com/current/upgrade-guide/index.html"
-# Operators may rename the first template and its indices, but hardly those of events.
+# Operators may rename the default template and its indices, but rarely the event indices.
 _GRAYLOG_TEMPLATE = "_template/graylog-internal"
 _GRAYLOG_INDEX = re.compile(r"(graylog|gl-events|gl-system-events)_\d+")
 _GRAYLOG_VERSIONS = "https://go2docs.graylog.org/current/downloading_and_installing_graylog/compatibility_matrix.htm"
@@ -76,7 +76,7 @@ def graylog_supported(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def _graylog_says(target: Image) -> str:
-    """What a server of Graylog refuses is in its `ElasticsearchVersionValidator`."""
+    """Describe Graylog's support for the target version, based on its `ElasticsearchVersionValidator`."""
     if target.engine is EngineKind.ELASTICSEARCH and target.version > _GRAYLOG_ELASTICSEARCH:
         return f"it supports no Elasticsearch after {_GRAYLOG_ELASTICSEARCH}"
     if target.engine is EngineKind.OPENSEARCH and target.version >= _OPENSEARCH_3:

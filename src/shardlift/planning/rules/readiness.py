@@ -1,4 +1,4 @@
-"""Rules about what the target no longer accepts: deprecated things, clients, Java; and about its known faults."""
+"""Rules about readiness for the target version: known issues, deprecations, clients and Java."""
 
 from __future__ import annotations
 
@@ -53,7 +53,10 @@ def known_faults(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def find_known_faults(rule_input: RuleInput, *, assume_authentication: bool) -> list[KnownFault]:
-    """Return the known issues of this upgrade. `assume_authentication`: include those of any authentication method."""
+    """Return the known issues that affect this upgrade.
+
+    With `assume_authentication`, include the issues of every authentication method.
+    """
     image, seen, ready = rule_input.image, rule_input.seen, rule_input.seen.readiness
     faults = faults_of(image.engine, image.version)
     has = {plugin.name for node in seen.nodes for plugin in node.plugins} | {one.name for one in seen.indices}
@@ -78,18 +81,18 @@ def find_old_releases(rule_input: RuleInput) -> set[tuple[EngineKind, Version]]:
 
 
 def is_release_change(rule_input: RuleInput) -> bool:
-    """Return false if all nodes already run the target, in which case warnings about the change would be wrong."""
+    """Return whether any node runs a release other than the target, so that warnings about the change apply."""
     return bool(find_old_releases(rule_input))
 
 
 def _in_files(rule_input: RuleInput, key: str, value: str) -> list[str]:
-    """Return the nodes whose file has this value."""
+    """Return the nodes whose configuration file sets `key` to `value`."""
     ready = rule_input.seen.readiness
     return [] if ready is None else [host.node for host in ready.hosts if host.settings.get(key) == value]
 
 
 def _in_force(rule_input: RuleInput, key: str, value: str) -> bool:
-    """Return whether the value counts on some node. A setting of the cluster overrides the files."""
+    """Return whether the setting has this value on any node. A cluster setting overrides the configuration files."""
     settings = rule_input.seen.settings
     if key in settings.transient or key in settings.persistent:
         return settings.effective(key) == value
@@ -139,9 +142,9 @@ def deprecations_resolved(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def _resolution(rule_input: RuleInput, found: list[Deprecation]) -> str:
-    """Return the request that resolves deprecations with one message, or where to read about them."""
+    """Return a request that resolves a group of identical deprecations, or a pointer to their documentation."""
     settings, one = rule_input.seen.settings, found[0]
-    # Under `node_settings`, the engine also reports settings of the cluster.
+    # The engine also reports cluster settings under `node_settings`.
     if not one.subject and {*settings.persistent, *settings.transient}.intersection(one.settings):
         return removal(settings, one.settings)
     if one.settings and one.group == "index_settings":
@@ -191,7 +194,7 @@ def security_documents_current(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def _has_recent_security_index(rule_input: RuleInput) -> bool:
-    """Return whether OpenSearch 2 created it. Its tools write only the new format to a new index."""
+    """Return whether OpenSearch 2 or later created the security index, which guarantees the new format."""
     return any(
         (index.name, index.created_by) == (_SECURITY_INDEX, EngineKind.OPENSEARCH)
         and index.created_on is not None
@@ -201,7 +204,10 @@ def _has_recent_security_index(rule_input: RuleInput) -> bool:
 
 
 def _advise_removal_from_files(rule_input: RuleInput, key: str) -> str:
-    """A restart does not apply an edit of a Compose service's variables."""
+    """Return instructions for removing a setting from the nodes' configuration.
+
+    Compose containers must be recreated, because a restart does not apply changed environment variables.
+    """
     if rule_input.cluster.driver not in {COMPOSE, COMPOSE_SSH}:
         return "remove the line from opensearch.yml, restart those nodes one at a time"
     files = sorted({host.setting_files.get(key, "opensearch.yml") for host in rule_input.hosts.values()})
@@ -264,7 +270,7 @@ def own_java_fits(rule_input: RuleInput) -> Iterator[Finding]:
     if ready is None or not rule_input.operated:
         return
     started = {name for name, host in rule_input.hosts.items() if host.rehearsal and host.rehearsal.starts}
-    started |= ready.containers  # the image brings its own Java
+    started |= ready.containers  # the container image includes its own Java
     doubtful = (host for host in ready.hosts if _needs_other_java(host, target) and host.node not in started)
     nodes = [f"{host.node} (Java {host.java})" for host in doubtful]
     if nodes:

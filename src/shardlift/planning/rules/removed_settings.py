@@ -1,4 +1,4 @@
-"""The rule about settings that the target no longer knows: in templates, indices and files."""
+"""The rule about settings in templates, indices and configuration files that the target version has removed."""
 
 from __future__ import annotations
 
@@ -43,14 +43,14 @@ def no_removed_settings(rule_input: RuleInput) -> Iterator[Finding]:
         )
     indices = _users((index.name, _lasting_settings(rule_input, index)) for index in rule_input.seen.indices)
     yield from _archived(rule_input, indices)
-    # Elasticsearch keeps such settings of old indices, and its own check reports them, also those in files.
+    # Elasticsearch tolerates such settings on old indices. Its deprecation API reports them, and those in files too.
     if rule_input.image.engine is EngineKind.OPENSEARCH:
         yield from _removed_from_indices(rule_input, indices)
     yield from _removed_from_files(rule_input, ready)
 
 
 def _lasting_settings(rule_input: RuleInput, index: IndexSeen) -> Iterable[str]:
-    """Return the index settings that the target will see. An index that is too old gets rebuilt, and loses some."""
+    """Return the index settings that reach the target version. An index that is too old loses some in its rebuild."""
     return filter(survives_rebuild, index.settings) if cannot_open(rule_input.image, index) else index.settings
 
 
@@ -59,7 +59,7 @@ def _with_values(settings: Mapping[str, str]) -> list[str]:
 
 
 def _users(found: Iterable[tuple[str, Iterable[str]]]) -> dict[str, list[str]]:
-    """Return who has each setting. There are far fewer settings than indices."""
+    """Map each setting to the objects that use it, because there are far fewer settings than indices."""
     users: dict[str, list[str]] = {}
     for name, settings in found:
         for key in settings:
@@ -68,7 +68,7 @@ def _users(found: Iterable[tuple[str, Iterable[str]]]) -> dict[str, list[str]]:
 
 
 def _removed(rule_input: RuleInput, users: Mapping[str, list[str]]) -> Iterator[tuple[str, list[str], RemovedSetting]]:
-    """Yield the settings that the target does not know, and the oldest node does."""
+    """Yield the settings that the oldest node supports and the target version does not."""
     oldest = min(rule_input.seen.nodes, key=lambda node: node.release)
     found = {
         key: removed
@@ -88,9 +88,9 @@ def _instead(key: str, removed: RemovedSetting) -> str:
 
 
 def _while_closed(rule_input: RuleInput, names: list[str], key: str) -> str:
-    """Return the requests that remove a setting which only a closed index may lose.
+    """Return the requests that remove a static setting, which requires closing the index.
 
-    The indices are not closed together, so that only one is away at a time.
+    Indices are closed one at a time, so that only one is unavailable.
     """
     index = next(index for index in rule_input.seen.indices if index.name == names[0])
     remove = change_indices([index.name], {key: None})
@@ -107,7 +107,7 @@ def _while_closed(rule_input: RuleInput, names: list[str], key: str) -> str:
 
 
 def _archived(rule_input: RuleInput, indices: Mapping[str, list[str]]) -> Iterator[Finding]:
-    # `MetadataUpdateSettingsService` of OpenSearch takes archived settings for static ones.
+    # OpenSearch's `MetadataUpdateSettingsService` treats archived settings as static.
     static = any(
         one.engine is EngineKind.OPENSEARCH and one.version.major >= _OPENSEARCH_2 for one in rule_input.seen.nodes
     )
@@ -127,7 +127,7 @@ def _removed_from_indices(rule_input: RuleInput, indices: Mapping[str, list[str]
     reported: set[tuple[str, ...]] = set()
     for key, names, removed in found:
         if removed.harm is not None:
-            # One new index resolves all settings that do the same harm.
+            # One new index resolves all settings that cause the same problem.
             alike = tuple(one for one, users, entry in found if (users, entry.harm) == (names, removed.harm))
             if alike in reported:
                 continue
@@ -153,7 +153,10 @@ def _removed_from_indices(rule_input: RuleInput, indices: Mapping[str, list[str]
 
 
 def _removed_from_files(rule_input: RuleInput, ready: Readiness) -> Iterator[Finding]:
-    """The nodes list the settings of their files, with those that they have added themselves."""
+    """Yield findings about removed settings in the nodes' configuration files.
+
+    The settings that a node reports also include those that it added itself.
+    """
     file, translated = f"{rule_input.image.engine}.yml", rule_input.translates
     files = _users((host.node, _with_values(host.settings)) for host in ready.hosts)
     plugins = {node.name: {plugin.name for plugin in node.plugins} for node in rule_input.seen.nodes}

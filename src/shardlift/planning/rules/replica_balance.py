@@ -1,6 +1,6 @@
-"""OpenSearch's `awareness.balance`: a new index needs the same number of copies in each forced zone.
+"""Checks for OpenSearch's `awareness.balance`, which requires the same number of copies in each forced zone.
 
-The engine checks that only when an index is created, or gets another number of replicas (AwarenessReplicaBalance).
+The engine enforces it only when an index is created or its replica count changes (AwarenessReplicaBalance).
 """
 
 from __future__ import annotations
@@ -25,14 +25,15 @@ from shardlift.text.remedy import advise
 
 
 def balanced(settings: ClusterSettings) -> bool:
-    """Whether the engine refuses new indices whose copies do not divide evenly among the forced zones."""
+    """Return whether the engine rejects new indices whose copies do not divide evenly among the forced zones."""
     return settings.effective(BALANCE) == "true"
 
 
 def balance_findings(seen: Observation, change: ForcedZones, final: Sequence[str]) -> Iterator[Finding]:
-    """Yield what the change means for new indices. `final`: the forced zones after it.
+    """Yield findings about how a change of the forced zones affects new indices.
 
-    The present indices stand for those that clients and rollovers will create.
+    `final` lists the forced zones after the change. The existing indices serve as examples of those that clients and
+    rollovers will create.
     """
     settings = seen.settings
     if not balanced(settings):
@@ -59,6 +60,6 @@ def balance_findings(seen: Observation, change: ForcedZones, final: Sequence[str
 
 
 def _fits(index: IndexSeen, zones: int) -> bool:
-    """Whether the engine would create such an index. Of `auto_expand_replicas`, the upper bound counts."""
+    """Return whether the engine would create an index like this. `auto_expand_replicas` counts with its upper bound."""
     most = index.settings["index.auto_expand_replicas"].partition("-")[2] if index.expands else str(index.replicas)
     return index.name.startswith(".") or not most.isdecimal() or (int(most) + 1) % zones == 0

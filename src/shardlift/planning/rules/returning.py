@@ -1,4 +1,4 @@
-"""The rule that shard copies can return after a stop, and the remedies for those that cannot."""
+"""The rule that shard copies can be allocated again after their node restarts, and its remedies."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from shardlift.text.readable import some
 _EXCLUDE = "cluster.routing.allocation.exclude."
 _COPIES_MAX = 200
 _FINDINGS_MAX = 20
-# The remedy that lets a copy move also lets it return.
+# For these deciders, the remedy for a blocked relocation applies here too.
 _AS_FOR_MOVES = frozenset({"filter", "shards_limit", "enable", "data_tier"})
 
 
@@ -54,7 +54,10 @@ def copies_can_return(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def unassignable_copies(rule_input: RuleInput) -> list[Unassignable]:
-    """Return the first copies that would stay unassigned. Before a task, other rules report some of the causes."""
+    """Return up to `_COPIES_MAX` shard copies that would stay unassigned after a restart.
+
+    Before a task starts, causes that other rules report are ignored.
+    """
     target = rule_input.image.engine is EngineKind.OPENSEARCH, rule_input.image.version
     unasked = ["node_version"] if rule_input.downtime else []
     if rule_input.node is None:
@@ -66,7 +69,7 @@ def unassignable_copies(rule_input: RuleInput) -> list[Unassignable]:
 
 
 def way_to_return(rule_input: RuleInput, index: str, decider: str, node: str) -> str | None:
-    """Return the remedy if this decider keeps a replica of the index off the node. None if Shardlift knows none."""
+    """Return the remedy for a decider that keeps a replica of the index off the node, or None if none is known."""
     if decider in _AS_FOR_MOVES:
         return remedy(rule_input, index, decider)
     aware_of = rule_input.seen.settings.effective(AWARE_OF)
@@ -88,7 +91,10 @@ def _rejoins(rule_input: RuleInput) -> Iterator[Rejoin]:
 
 
 def _afterwards(rule_input: RuleInput) -> ClusterSettings:
-    """Return the settings without the task's own, and before a task without what `no_leftover_excludes` reports."""
+    """Return the cluster settings without the task's temporary changes.
+
+    Before a task starts, the exclusions that `no_leftover_excludes` reports are removed too.
+    """
     leftovers = {one.key: one.words for one in foreign_excludes(rule_input)} if rule_input.node is None else {}
     settings, layers = rule_input.seen.settings, []
     for layer in (settings.persistent, settings.transient, settings.defaults):

@@ -1,4 +1,4 @@
-"""Everything that a rule may read, and how a rule reports what it found."""
+"""The input that rules evaluate, and helpers for building findings."""
 
 from __future__ import annotations
 
@@ -27,29 +27,39 @@ from shardlift.text.printed import request
 
 @dataclass(frozen=True, slots=True)
 class RuleInput(RuleOptions):
-    """One question: may `cluster`, observed as `seen`, go to `image` by `strategy`?
+    """The input for checking whether `cluster`, observed as `seen`, may change to `image` using `strategy`.
 
-    The question is about the whole plan, unless one of these is set:
+    Rules check the whole plan, unless `node` or `batches` is set.
 
-    - `node`: may this node stop now? `mates` names the nodes that stop at the same moment. `node_plan`: what happens
-      to the node. `holds_replicas`: the task itself has restricted `allocation.enable`.
-    - `batches`: is this order safe? The nodes of a batch stop together, and the batches follow each other.
+    `node`: the node that is about to stop.
+    `mates`: the nodes that stop at the same time.
+    `node_plan`: the plan for that node.
+    `holds_replicas`: whether the task itself has restricted `allocation.enable`.
+    `batches`: the sequence of batches to check. The nodes of a batch stop together.
 
-    The request decides the `RuleOptions` and `canary` (the first node returns without shard copies and waits for an
-    approval). `budget`: how many nodes may be away at once.
-    `image_plugins`: what comes with the image. `java_problem`: why the host has no JVM for the image; None if it has
-    one. `own_tokens`: exclusions that the running task itself has set.
+    The request determines the `RuleOptions` and `canary`.
 
-    Tasks of another `kind` than an upgrade name their nodes in `chosen`. `to_zones`: the new zone of each node that
-    changes zones. `spreads`: the task spreads the nodes over several zones. `unsaved`: nodes return with an empty disk,
-    and Shardlift does not evacuate them first. `operated`: somebody else works on the hosts. So nodes keep
-    their disks, and Shardlift neither translates configuration files nor chooses a Java. `hosts`: what the host of each
-    node reports, by the node's name; empty if Shardlift cannot ask there. `new_hosts`: the host to which a node moves.
-    `reboots`: each host reboots while its node is stopped. `hosts_later`: Shardlift asks the hosts after these rules.
+    `canary`: whether the first node rejoins without shard copies and waits for approval.
+    `budget`: the number of nodes that may be down at the same time.
+    `image_plugins`: the plugins that the image includes.
+    `java_problem`: why the host has no JVM for the image, or None.
+    `own_tokens`: the exclusions that the running task has set.
 
-    `downtime`: all nodes stop together, whichever `node` the question is about. `keep_problems`: why a node's host
-    cannot keep what the old version needs; None if no host keeps anything. `snapshot_first`: Shardlift takes a snapshot
-    before the task. `node_s`: how long a node was away in the cluster's last task; None if unknown.
+    `chosen`: the selected nodes, for tasks whose `kind` is not an upgrade.
+    `to_zones`: the new zone of each node that changes zones.
+    `spreads`: whether the task spreads the nodes over several zones.
+    `unsaved`: whether nodes rejoin with an empty disk without being evacuated first.
+    `operated`: whether the hosts are managed externally. Nodes then keep their disks, and Shardlift neither translates
+    configuration files nor selects a JVM.
+    `hosts`: the host reports by node name; empty if Shardlift cannot query the hosts.
+    `new_hosts`: the host to which each node moves.
+    `reboots`: whether each host reboots while its node is stopped.
+    `hosts_later`: whether Shardlift queries the hosts after these rules have run.
+
+    `downtime`: whether all nodes stop together, regardless of `node`.
+    `keep_problems`: why a node's host cannot save rollback data; None if no host saves any.
+    `snapshot_first`: whether Shardlift takes a snapshot before the task.
+    `node_s`: the seconds that a node was down in the cluster's last task, or None if unknown.
     """
 
     seen: Observation
@@ -83,18 +93,18 @@ class RuleInput(RuleOptions):
 
     @property
     def keeps(self) -> bool:
-        """Whether the hosts keep all that the old version needs, so that the upgrade can be rolled back."""
+        """Whether the hosts will save everything needed to roll back the upgrade."""
         able = self.downtime and self.kind is TaskKind.UPGRADING and self.keep_problems == {}
         return able and len({node.image_id for node in self.cluster.nodes}) == 1
 
     @property
     def translates(self) -> bool:
-        """Whether Shardlift itself fits the configuration files to the target."""
+        """Whether Shardlift adapts the configuration files to the target version itself."""
         return not self.operated or bool(self.hosts) or self.hosts_later
 
     @property
     def zone_attribute(self) -> str:
-        """The name of the attribute that has a node's zone."""
+        """The name of the node attribute that holds the zone."""
         return limits.zone_attribute(self.seen.settings, self.seen.nodes, self.cluster.nodes)
 
     @property
@@ -106,36 +116,36 @@ class RuleInput(RuleOptions):
 
     @property
     def to_stop(self) -> tuple[Node, ...]:
-        """The nodes that are to stop: `node`, or all nodes that do not run the image yet. With a downtime, all."""
+        """The nodes to stop: all in a full-cluster restart, otherwise `node` if set, or else all pending nodes."""
         if self.downtime:
             return self.cluster.nodes
         return self.waiting if self.node is None else (self.node,)
 
     @property
     def waiting(self) -> tuple[Node, ...]:
-        """All nodes that do not run the image yet, or that the task has chosen, even if the question is about one."""
+        """The selected nodes, or else all nodes that do not run the image yet, regardless of `node`."""
         if self.chosen is not None:
             return tuple(node for node in self.cluster.nodes if node.name in self.chosen)
         return tuple(node for node in self.cluster.nodes if node.image_id != self.image.id)
 
     @property
     def moves_last_copies(self) -> bool:
-        """Whether copies that are started nowhere else leave a node before it stops, and the others stay."""
+        """Whether a node's unreplicated shards are relocated before it stops, while its other copies stay."""
         return self.strategy is Strategy.AUTO or self.kind is TaskKind.REBOOTING
 
     @property
     def keeps_copies(self) -> bool:
-        """Whether all shard copies stay on a node while it is away."""
+        """Whether a node stops without any of its shard copies being relocated."""
         return (self.strategy is Strategy.IN_PLACE and not self.moves_last_copies) or self.unsaved
 
     @property
     def wipes(self) -> bool:
-        """Whether data nodes return with an empty disk."""
+        """Whether data nodes rejoin with an empty disk."""
         keeps_disk = self.operated and self.kind is TaskKind.UPGRADING
         return not keeps_disk and (self.strategy.empties or self.unsaved)
 
     def or_strategy(self, other: Strategy) -> str:
-        """Return the end of a remedy that offers another strategy. Only an upgrade that has not begun has a choice."""
+        """Return a remedy clause that suggests another strategy. Only an upgrade that has not started can switch."""
         chooses = self.kind is TaskKind.UPGRADING and self.node is None and other is not self.strategy
         return f", or use the {other} strategy" if chooses else ""
 
@@ -146,28 +156,28 @@ class RuleInput(RuleOptions):
 
     @property
     def repairs(self) -> tuple[Node, ...]:
-        """The nodes out of the cluster that the task repairs, before it stops any other node."""
+        """The missing nodes that the task repairs before it stops any other node."""
         names = {node.name for node in self.to_stop}
         return tuple(node for node in self.out if node.name in names)
 
     @property
     def repairing(self) -> bool:
-        """Whether `node` itself is out of the cluster. To repair it takes nothing away."""
+        """Whether `node` is already missing from the cluster, so that working on it does not reduce availability."""
         return self.node is not None and self.node.name not in self.seen.members
 
 
 def spare_prefix(cluster: Cluster) -> str:
-    """Return the beginning of the names of the cluster's spare nodes."""
+    """Return the name prefix of the cluster's spare nodes."""
     return f"{cluster.name}-spare-"
 
 
 def blocks(
     subject: str = "", *, reason: str, evidence: str, remedy: str, rule: str = "", tag: FindingTag | None = None
 ) -> Finding:
-    """Return a finding that forbids the plan or the stop.
+    """Return a finding that blocks the plan or the node stop.
 
-    `subject`: the node or index that it is about; by default, it is about the cluster. `rule`: only for a finding that
-    no rule yields, because a rule's findings get its name (`lists.py`).
+    `subject` is the affected node or index, and defaults to the cluster. Pass `rule` only outside a rule, because a
+    rule's findings get its ID automatically.
     """
     return Finding(rule, Severity.BLOCK, subject, reason, evidence, remedy, tag)
 
@@ -175,15 +185,15 @@ def blocks(
 def warns(
     subject: str = "", *, reason: str, evidence: str, remedy: str, rule: str = "", tag: FindingTag | None = None
 ) -> Finding:
-    """Return a finding that people should read, but that forbids nothing."""
+    """Return a finding that warns the operator without blocking anything."""
     return Finding(rule, Severity.WARN, subject, reason, evidence, remedy, tag)
 
 
 def put_settings(layer: str, key: str, value: str | int | None) -> str:
-    """Return the request that sets one cluster setting, ready to copy. None deletes the setting."""
+    """Format a REST request that sets one cluster setting. None removes the setting."""
     return request("PUT _cluster/settings", body={layer: {key: value}})
 
 
 def put_index(index: str, key: str, value: str | int | None) -> str:
-    """Return the request that sets one setting of an index, ready to copy. None deletes the setting."""
+    """Format a REST request that sets one index setting. None removes the setting."""
     return request("PUT {}/_settings", index, body={key: value})

@@ -1,4 +1,4 @@
-"""Which unassigned shard copies are harmless, such as replicas that wait for another upgraded node."""
+"""Detection of harmless unassigned shard copies, such as replicas that are waiting for another upgraded node."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ _LEFT = "NODE_LEFT"
 def unexplained_unassigned(seen: Observation) -> tuple[ShardCopy, ...]:
     """Return the unassigned copies that neither mixed node versions nor `auto_expand_replicas` explain.
 
-    A replica never goes to an older node than its primary (NodeVersionAllocationDecider). So if the primary is on an
-    upgraded node, its replica waits for another upgraded node that may hold it. Nothing explains an unassigned primary.
+    A replica is never allocated to an older node than its primary (NodeVersionAllocationDecider). If the primary is on
+    an upgraded node, its replica waits for another suitable upgraded node. An unassigned primary is always returned.
     """
     waiting = tuple(copy for copy in seen.shards if copy.state is CopyState.UNASSIGNED)
     releases = {node.release for node in seen.nodes}
@@ -31,9 +31,10 @@ def unexplained_unassigned(seen: Observation) -> tuple[ShardCopy, ...]:
 
 
 def _waits_for_upgrade(state: State, group: Group) -> bool:
-    """Whether a replica could only go to nodes that are too old.
+    """Return whether a replica is unassigned because all suitable nodes run an older version.
 
-    An upgraded node may be in the wrong zone or tier. A node without room counts all the same, because people can help.
+    An upgraded node in the wrong zone or tier is not suitable. One that is merely full is, because an operator can fix
+    that.
     """
     replica = next((copy for copy in group.copies if copy.place is None and copy is not group.primary), None)
     if replica is None:
@@ -47,9 +48,9 @@ def _waits_for_upgrade(state: State, group: Group) -> bool:
 
 
 def _surplus(state: State, group: Group) -> bool:
-    """Whether the engine has expanded the index to more copies than awareness lets the zones take.
+    """Return whether the index has auto-expanded to more copies than allocation awareness allows.
 
-    It counts nodes, not zones. So OpenSearch's security index is yellow while zones have different sizes.
+    Auto-expansion counts nodes rather than zones, so OpenSearch's security index is yellow while zones differ in size.
     """
     replica = next((copy for copy in group.copies if copy.place is None), None)
     if replica is None or group.index.expands is None:
@@ -60,12 +61,12 @@ def _surplus(state: State, group: Group) -> bool:
 
 
 def waits_for_node(copy: ShardCopy) -> bool:
-    """Whether the copy is unassigned because its node is away. Its files are probably still there."""
+    """Return whether the copy is unassigned because its node is down. Its files are probably still on that node."""
     return copy.node is None and copy.unassigned_reason in {_LEFT, "NODE_RESTARTING"}
 
 
 def left_behind(copy: ShardCopy, group: Iterable[ShardCopy]) -> bool:
-    """Whether the copy is a replica that waits for its node to return, while its primary is started."""
+    """Return whether the copy is a replica whose node has left the cluster and whose primary is started."""
     return (
         not copy.primary and copy.unassigned_reason == _LEFT and any(other.primary and other.serving for other in group)
     )

@@ -1,4 +1,4 @@
-"""Compares the version that a node runs with the one that is installed on its host. Part of `node_can_start`."""
+"""The part of `node_can_start` that compares a node's running version with the version installed on its host."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from shardlift.text.remedy import advise
 
 
 def check_installed_version(name: str, host: HostReport, rule_input: RuleInput) -> Iterator[Finding]:
-    """Yield what follows if the node's next start would run another version than its last one."""
+    """Yield findings if the node would run a different version after its next start."""
     image, member = rule_input.image, rule_input.seen.node(name)
     installs = rule_input.kind is TaskKind.UPGRADING and any(node.name == name for node in rule_input.waiting)
     engine, running = (member.engine, member.version) if member else (image.engine, image.version)

@@ -81,7 +81,10 @@ def date_formats_compatible(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def _changes_meaning(formats: str) -> bool:
-    """A leading 8 selects java.time already. Text in single quotes is literal."""
+    """Return whether a date format has a different meaning in java.time than in Joda.
+
+    A leading 8 already selects java.time. Text in single quotes is literal.
+    """
     letters = ("".join(pattern.split("'")[::2]) for pattern in formats.split("||"))
     custom = (one for one in letters if not _BUILT_IN_FORMAT.search(one))
     return not formats.startswith("8") and any(_CHANGED_LETTERS.intersection(one) for one in custom)

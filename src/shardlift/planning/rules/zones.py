@@ -1,4 +1,4 @@
-"""How a change of zones affects forced awareness, and the rule that every copy has a place afterwards."""
+"""The effect of zone changes on forced awareness, and the rule that all shard copies can be allocated afterward."""
 
 from __future__ import annotations
 
@@ -19,9 +19,9 @@ from shardlift.text.remedy import advise
 
 
 def forced_zones(rule_input: RuleInput) -> ForcedZones | None:
-    """Return how the task changes the list of forced zones. None: it does not.
+    """Return the task's change to the list of forced zones, or None if there is none.
 
-    All data nodes count, also those that do not move, and those that Shardlift does not know.
+    All data nodes count, including those that do not move and those that Shardlift does not manage.
     """
     settings, attribute = rule_input.seen.settings, rule_input.zone_attribute
     key = forced_setting(attribute)
@@ -38,7 +38,7 @@ def forced_zones(rule_input: RuleInput) -> ForcedZones | None:
 
 
 def held_settings(rule_input: RuleInput) -> ClusterSettings:
-    """Return the settings as they are while nodes change zones."""
+    """Return the cluster settings that apply while nodes change zones."""
     settings = rule_input.seen.settings
     change = forced_zones(rule_input)
     if change is None:
@@ -49,16 +49,16 @@ def held_settings(rule_input: RuleInput) -> ClusterSettings:
 
 
 def turns_aware(rule_input: RuleInput) -> bool:
-    """Whether the task turns awareness of zones on at its end.
+    """Return whether the task enables zone awareness when it finishes.
 
-    It does if no awareness is set and every copy then has a place. Earlier, the first node of a second zone would take
-    half of all copies.
+    It does so if no awareness is configured and every copy can then be allocated. If it were enabled earlier, the first
+    node in a second zone would receive half of all copies.
     """
     return _may_turn(rule_input) and _find_awareness_problem(rule_input) is None
 
 
 def not_apart(nodes: Iterable[NodeSeen], indices: Iterable[IndexSeen], attribute: str) -> str | None:
-    """Why the engine cannot spread the copies over the zones that these nodes have in `attribute`. None: it can."""
+    """Return why the engine cannot spread shard copies over the nodes' zones, or None if it can."""
     data = [node for node in nodes if node.holds_data]
     zones = Counter(node.attributes[attribute] for node in data if attribute in node.attributes)
     if len(zones) <= 1:
@@ -78,7 +78,7 @@ def _may_turn(rule_input: RuleInput) -> bool:
 
 
 def _find_awareness_problem(rule_input: RuleInput) -> str | None:
-    """Return `not_apart` for the nodes as they are after the change of zones."""
+    """Return why copies could not be spread over the zones after the nodes have moved, or None."""
     attribute, zones = rule_input.zone_attribute, rule_input.to_zones
     later = (
         replace(node, attributes={**node.attributes, attribute: zones[node.name]}) if node.name in zones else node
@@ -151,7 +151,10 @@ def zone_ceiling(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def _expanded(rule_input: RuleInput, nodes: Counter[str], forced: Iterable[str]) -> Iterator[Finding]:
-    """Warn if indices with a copy on every node stay yellow. `nodes`: the data nodes in each zone after the move."""
+    """Warn if indices with a copy on every node would stay yellow.
+
+    `nodes` counts data nodes per zone after the move.
+    """
     names = [index.name for index in rule_input.seen.indices if index.expands_to_all]
     room = _room(nodes.total(), nodes, forced)
     if names and room < nodes.total() and not all(node.exempts_expanded for node in rule_input.seen.nodes):
@@ -176,7 +179,7 @@ def _other_attributes(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def _nodes_by_zone(rule_input: RuleInput, to_zones: Mapping[str, str]) -> Counter[str]:
-    """Count the data nodes in each zone. A node that is out of the cluster counts where it was."""
+    """Count the data nodes in each zone. A missing node is counted in its last known zone."""
     zone = {node.name: node.zone for node in rule_input.cluster.nodes}
     attribute = rule_input.zone_attribute
     zone |= {node.name: node.attributes[attribute] for node in rule_input.seen.nodes if node.attributes.get(attribute)}
@@ -184,6 +187,6 @@ def _nodes_by_zone(rule_input: RuleInput, to_zones: Mapping[str, str]) -> Counte
 
 
 def _room(copies: int, nodes: Mapping[str, int], forced: Iterable[str]) -> int:
-    """Return how many copies of one shard have a place."""
+    """Return how many copies of one shard can be allocated under zone awareness."""
     ceiling = -(-copies // max(len(nodes.keys() | {*forced}), 1))
     return sum(min(count, ceiling) for count in nodes.values())
