@@ -1,4 +1,7 @@
-"""A project without agencies accepts any name. With agencies, a request needs one that allows it."""
+"""Tests for agency checks.
+
+A project without agencies accepts any agency name. Otherwise a request needs an agency that allows its action.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +29,7 @@ async def allow(world: World, name: str, *actions: str) -> None:
 
 
 async def test_without_agencies_every_well_formed_name_is_accepted(world: World) -> None:
-    await allow(await make_world(world.api), "theirs", "restart")  # another project's agencies are its own business
+    await allow(await make_world(world.api), "theirs", "restart")  # must not affect this project
     assert_error(await upgrade(world, agency="not ok"), 400, "CSS.5130")
     assert (await upgrade(world, agency="css_upgrade_agency")).status_code == 200
 

@@ -1,4 +1,4 @@
-"""The audit log has one record for each change, and no secrets."""
+"""Tests that the audit log records each change once and contains no secrets."""
 
 from __future__ import annotations
 
@@ -204,7 +204,7 @@ def test_the_log_has_commands_too(command) -> None:
 
 
 def test_a_command_refuses_names_that_are_not_unicode(command) -> None:
-    """A terminal can send any bytes. Python turns those that are not UTF-8 into lone surrogates."""
+    """Reject lone surrogates, which Python produces when a terminal sends bytes that are not valid UTF-8."""
     command("project", "create", "one")
     for words in (("task", "list"), ("key", "revoke"), ("agency", "delete")):
         code, refused, _ = command(*words, "A\udcff")

@@ -1,4 +1,4 @@
-"""`audit verify` notices every change of the log, and no removal by Shardlift itself."""
+"""Tests that `audit verify` detects tampering with the audit log but accepts regular pruning."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ async def add(api: ApiClient, count: int, project_id: str = "mine", action: str 
 
 
 def change(home: Path, *statements: str) -> None:
-    """Change the log as a person could who has the file of the database."""
+    """Modify the audit log directly in the database file, as an attacker with file access could."""
     with closing(sqlite3.connect(home / "shardlift.db", isolation_level=None)) as database:
         database.execute("DROP TRIGGER IF EXISTS audit_is_append_only")
         for statement in statements:
@@ -54,7 +54,7 @@ def change(home: Path, *statements: str) -> None:
 
 
 async def exported(api: ApiClient) -> list[str]:
-    """Return the lines that an export of the whole log has."""
+    """Return the entire audit log in export format, one line per record."""
     rows = (await api.service.audit.list(limit=1000)).items
     return [line_of(row.as_dict()) for row in reversed(rows)]
 
@@ -86,7 +86,7 @@ async def test_a_change_of_the_database_is_noticed(fast_home: Path, statement: s
         await asyncio.to_thread(change, fast_home, statement)
         found = await api.service.audit.verify()
         assert (found.problem_id, bool(found.problem)) == (problem_id, True), found
-        await add(api, 1)  # the log goes on
+        await add(api, 1)  # logging still works
         assert (await api.service.audit.verify()).problem_id is not None, "a new record must not hide it"
 
 
@@ -148,7 +148,10 @@ async def test_a_change_of_an_exported_file_is_noticed(fast_home: Path) -> None:
 
 
 def test_the_digest_of_a_record_stays_the_same_in_later_versions() -> None:
-    """Otherwise all logs of users would seem changed. `jq -caSj 'del(.digest)' | sha256sum` gives the same digest."""
+    """The digest format must not change, or all existing audit logs would fail verification.
+
+    `jq -caSj 'del(.digest)' | sha256sum` gives the same digest.
+    """
     assert verify_lines([line_of(ROW.as_dict())]).records == 1
 
 
@@ -174,7 +177,7 @@ OLDER = (
 
 
 async def test_records_of_an_older_server_are_no_forgery(fast_home: Path) -> None:
-    """It may run on for a while after a newer version has updated the database."""
+    """An older server can keep writing audit records after a newer version has migrated the database."""
     async with open_api(fast_home) as api:
         for _ in range(2):
             await add(api, 3)

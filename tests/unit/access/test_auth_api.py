@@ -1,4 +1,4 @@
-"""The app accepts requests with a right signature or token, for the project of that key."""
+"""Tests that the API accepts a valid signature or token, and only for the key's own project."""
 
 from __future__ import annotations
 
@@ -99,7 +99,7 @@ async def test_a_body_may_have_one_mebibyte(world: World) -> None:
 
 
 async def test_secrets_stay_out_of_the_log(world: World) -> None:
-    structlog.reset_defaults()  # a test of the command line may have set another level in this process
+    structlog.reset_defaults()  # a CLI test may have changed the log level in this process
     with structlog.testing.capture_logs() as lines:
         await world.call("GET", clusters_of(world), {"secret": "in-the-query"})
         await world.call("GET", clusters_of(world), token=True)

@@ -1,4 +1,7 @@
-"""The app reads no body without plausible credentials, and only a few large bodies at a time."""
+"""Tests for limits on reading request bodies.
+
+The server reads a body only if the credentials are plausible, and only a few large bodies at a time.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +25,7 @@ LARGE = b"x" * 100_000
 
 
 class Body:
-    """A body in two pieces. The second one comes when it is released."""
+    """A request body in two chunks. The second chunk is sent once `released` is set."""
 
     def __init__(self, first: bytes, *, released: bool = True) -> None:
         self.first = first
@@ -60,7 +63,7 @@ async def test_the_app_reads_no_body_without_plausible_credentials(world: World)
 
 
 async def test_the_app_reads_the_body_of_an_unknown_key(world: World) -> None:
-    """Otherwise strangers could learn which keys exist."""
+    """Read the body for unknown keys too, so that an attacker cannot find out which keys exist."""
     for changes in ({"sk": "wrong"}, {"ak": "UNKNOWN"}):
         body = Body(b"{")
         assert_error(await post(world, signed(world, b"{", **changes), body), 401, "APIGW.0301")

@@ -1,4 +1,7 @@
-"""Limits for requests per key and refused sign-ins per address. They never hinder other clients."""
+"""Tests for rate limits on requests per key and failed sign-ins per address.
+
+A client that exceeds a limit must not affect other clients.
+"""
 
 from __future__ import annotations
 
@@ -74,7 +77,7 @@ async def test_the_limit_of_refused_sign_ins_counts_per_address(fast_home: Path)
         assert_error(answers[-1], 429, "APIGW.0308")
         assert answers[-1].headers["retry-after"] == "10"
         assert (await api.call(wrong, "GET", clusters(made), client="198.51.100.1")).status_code == 401
-        # The right key still works from the same address, for example behind a proxy.
+        # A valid key still works from the same address, which clients behind a proxy share.
         assert (await api.call(made, "GET", clusters(made))).status_code == 200
         assert (await api.service.audit.list()).total == 6
 

@@ -1,4 +1,4 @@
-"""Shardlift accepts the SDK's signatures, and refuses a request with any changed byte."""
+"""Tests that SDK signatures are accepted and modified requests are rejected."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Keys can be created, rotated and revoked. The database has their secrets only in encrypted form."""
+"""Tests for creating, rotating and revoking keys, and for the encryption of their secrets in the database."""
 
 from __future__ import annotations
 
@@ -54,7 +54,10 @@ def test_a_command_makes_a_key_that_may_only_look(shardlift, fast_home: Path) ->
 
 
 async def test_a_viewer_stays_one_and_an_older_process_knows_none_of_its_secrets(fast_home: Path) -> None:
-    """An older process compares a token's digest with the stored ones, and takes a stored secret for the SK."""
+    """An older server must not be able to authenticate a read-only key.
+
+    Older versions compare a token's digest with the stored digests, and use the stored secret as the SK.
+    """
     async with open_api(fast_home) as api:
         keys, database = api.service.keys, api.service.store.database
         project_id = (await api.service.create_project("one")).project_id
@@ -93,7 +96,7 @@ async def test_an_old_secret_counts_to_the_end_of_its_overlap(fast_home: Path) -
         assert [await status(api, old), await status(api, old, token=True)] == [401, 401]
         assert [await status(api, new), await status(api, new, token=True)] == [200, 200]
         assert (await api.service.keys.list())[0].previous_until is None
-        await api.service.keys.check()  # what a server does at its start
+        await api.service.keys.check()  # as a server does at startup
         with sqlite3.connect(fast_home / "shardlift.db") as database:
             assert database.execute("SELECT previous_secret, previous_token_sha256 FROM access_key").fetchall() == [
                 (None, None)
@@ -135,7 +138,7 @@ async def test_the_last_key_needs_a_confirmation(fast_home: Path) -> None:
         other = await api.service.create_project("two")
         with pytest.raises(UsageError, match="last key of project one"):
             await api.service.keys.revoke(made.ak)
-        with pytest.raises(NotFoundError):  # a key of another project
+        with pytest.raises(NotFoundError):  # the key belongs to a different project
             await api.service.keys.revoke(made.ak, other.project_id, last=True)
         assert await status(api, made) == 200
         await api.service.keys.revoke(made.ak, last=True)
@@ -177,7 +180,7 @@ async def test_no_request_reads_or_decrypts_what_has_not_changed(fast_home: Path
         for _ in range(5):
             assert await status(api, made) == 200
         assert opened == []
-        await api.service.keys.create(made.project_id)  # the change ends the cache
+        await api.service.keys.create(made.project_id)  # invalidates the cache
         assert await status(api, made) == 200
         assert opened == [f"access_key/{made.ak}"]
 
@@ -237,14 +240,14 @@ async def test_a_wrong_master_key_is_reported_at_the_start(fast_home: Path, how:
         made = await api.service.create_project("one")
     await asyncio.to_thread(shutil.copy, fast_home / "master.key", fast_home / "copy")
     await damage(fast_home, how)
-    async with open_api(fast_home) as api:  # requests without secrets work
+    async with open_api(fast_home) as api:  # requests that need no secret still work
         assert [project.name for project in await api.service.projects()] == ["one"]
         with pytest.raises(EncryptionError) as raised:
             await api.service.keys.check()
         assert raised.value.remedy
         assert str(fast_home / "master.key") in raised.value.message
         assert raised.value.exit_code == 2
-        with pytest.raises(EncryptionError):  # nothing may depend on a second key
+        with pytest.raises(EncryptionError):  # nothing may be encrypted with a second master key
             await api.service.create_project("two")
         assert [project.name for project in await api.service.projects()] == ["one"]
         answer = await api.call(made, "GET", clusters(made))
@@ -279,7 +282,10 @@ async def test_the_master_key_rotates_under_a_running_server(fast_home: Path) ->
 
 
 async def test_a_rotation_does_not_stop_the_server_to_wait_for_another_one(fast_home: Path) -> None:
-    """A waiting server could not renew cluster leases. It may also run the other rotation itself."""
+    """A rotation must not block on the lock, because a blocked server cannot renew its cluster leases.
+
+    The same server may also be running the rotation that holds the lock.
+    """
     async with open_api(fast_home) as api:
         await api.service.create_project("one")
         with Encryption(fast_home / "master.key").lock():
@@ -292,7 +298,7 @@ async def test_a_rotation_does_not_stop_the_server_to_wait_for_another_one(fast_
 async def test_a_rotation_that_was_cut_short_costs_nothing(fast_home: Path) -> None:
     async with open_api(fast_home) as api:
         made = await api.service.create_project("one")
-        Encryption(fast_home / "master.key").begin_rotation()  # then the power failed
+        Encryption(fast_home / "master.key").begin_rotation()  # simulate a power failure at this point
         later = await api.service.keys.create(made.project_id)
     async with open_api(fast_home) as api:
         assert await api.service.keys.check() == 2

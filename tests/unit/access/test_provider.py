@@ -1,4 +1,4 @@
-"""People sign in with their company's account (OpenID Connect), and get the role of their groups."""
+"""Tests for single sign-on with OpenID Connect, including the mapping of groups to roles."""
 
 from __future__ import annotations
 
@@ -33,10 +33,13 @@ def signing_key() -> RSAKey:
 
 @dataclass
 class Provider:
-    """A small provider, for whom everybody is Ann. Like Dex, it names groups only to clients that ask for them.
+    """A minimal OpenID Connect provider that authenticates every user as Ann.
 
-    Like Keycloak, it offers all its scopes, and refuses those that are not `granted` to this client. `claims`: those of
-    the ID token. `userinfo`: the answer of that endpoint, None for an error.
+    Like Dex, it returns groups only to clients that request them. Like Keycloak, it advertises all its scopes but
+    rejects those that are not `granted` to this client.
+
+    `claims`: the claims in the ID token.
+    `userinfo`: the response of the userinfo endpoint, or None for an error.
     """
 
     url: str = ""
@@ -90,7 +93,7 @@ def provider() -> Iterator[Provider]:
         do_POST = do_GET  # noqa: N815
 
         def log_message(self, *_: object) -> None:
-            """Print nothing."""
+            """Suppress request logging."""
 
     with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
         threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
@@ -107,7 +110,7 @@ async def browser_at(home: Path, issuer: str, **settings: str) -> AsyncIterator[
 
 
 async def way_back(browser: Browser) -> str:
-    """Visit the provider without a sign-in, and return where it leads."""
+    """Start a new sign-in and return the callback URL that the provider redirects to."""
     browser.cookies.clear()
     there = await browser.get("/sign-in/provider")
     async with httpx.AsyncClient(verify=False) as outside:
@@ -140,7 +143,7 @@ async def test_a_setting_leaves_out_the_scope_of_another_client(fast_home: Path,
 
 
 async def test_groups_come_from_userinfo_if_the_id_token_has_none(fast_home: Path, provider: Provider) -> None:
-    """Okta's ID token has none if it comes with an access token."""
+    """Okta omits groups from the ID token when it also issues an access token."""
     provider.claims, people = {}, []
     async with browser_at(fast_home, provider.url, oidc_operators="sre") as browser:
         for userinfo in ({"sub": "1", "groups": ["sre"]}, {"sub": "another", "groups": ["sre"]}, None):
@@ -150,7 +153,10 @@ async def test_groups_come_from_userinfo_if_the_id_token_has_none(fast_home: Pat
 
 
 async def test_a_setting_says_who_may_look(fast_home: Path, provider: Provider) -> None:
-    """Google has no groups. Its claim `hd` is the domain of a company's account, and missing for a private one."""
+    """Restrict access by Google's `hd` claim, because Google provides no groups.
+
+    The claim holds the domain of a company account and is absent for personal accounts.
+    """
     settings, people = {"oidc_groups_claim": "hd", "oidc_viewers": "example.com", "oidc_operators": "ops.example"}, []
     async with browser_at(fast_home, provider.url, **settings) as browser:
         for claims in ({"hd": "example.com"}, {"hd": "ops.example"}, {"hd": "other.example"}, {"hd": [{}]}, {}):

@@ -1,4 +1,4 @@
-"""Each route lets in exactly those whom docs/security.md names, and no key touches the sign-ins of others."""
+"""Tests that route permissions match docs/security.md and that a key cannot affect other users' sessions."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ OLD_ES, NEW_ES = "elasticsearch:7.17.28", "elasticsearch:9.2.8"
 
 @pytest_asyncio.fixture(loop_scope="session")
 async def own(fast_home: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[World]:
-    """A home of its own behind the app of `shardlift serve`. It knows no repository of releases."""
+    """Yield the `shardlift serve` app with a separate state directory and no release repositories."""
     monkeypatch.setattr("shardlift.images.releases.maven_urls", lambda _: ())
     async with open_api(fast_home, clock=SystemClock()) as api:
         yield await make_world(ApiClient(api.service, create_app_with_faults(api.service), api.clock))
@@ -44,7 +44,10 @@ async def own(fast_home: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator
 
 
 async def names_in(world: World) -> dict[str, str]:
-    """Return what paths name. A task runs on the cluster, so the calls that are let in can destroy nothing."""
+    """Create the resources that URL paths refer to and return the path parameters.
+
+    A task is left running on the cluster, so that authorized requests cannot destroy anything.
+    """
     job = await (await with_token(world.api, world.mine.token)).press(
         "/groups/checks", **{f"cluster:{world.cluster.id}": "yes", "image": NEW}
     )
@@ -60,7 +63,7 @@ async def names_in(world: World) -> dict[str, str]:
 
 
 async def stored(world: World) -> object:
-    """Return the database without the audit log, the sign-ins and the last use of keys."""
+    """Return the database contents, excluding the audit log, sessions and the last-used time of keys."""
     rows = {table.name: found for table, found in (await rows_now(world.service.store.database)).items()}
     return rows | {"session": None, "access_key": [{**row, "last_used_at": None} for row in rows["access_key"]]}
 
@@ -105,7 +108,10 @@ async def test_the_page_has_nothing_of_another_project(own: World) -> None:
 
 @pytest.mark.parametrize("level", ["viewer", "project", "administrator"])
 async def test_whatever_a_key_does_the_sign_ins_of_others_stay(own: World, level: str) -> None:
-    """All have the same name. An administrator can also rotate or revoke a key, which this one does not name."""
+    """Sessions of other users are unaffected even if all users have the same name.
+
+    An administrator can also rotate or revoke a key, but these requests do not specify one.
+    """
     api, sessions = own.api, own.service.sessions
     colleague = Person("root", Role.OPERATOR, None, account="of the provider")
     links = [await sessions.link(colleague), await sessions.link(colleague.guest, shared=True, wall=True)]

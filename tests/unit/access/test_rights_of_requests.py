@@ -1,4 +1,7 @@
-"""The service itself checks the right of each request, and what names no right is only for the owner."""
+"""Tests for permission checks in the service layer.
+
+A method or route that declares no permission is restricted to the owner.
+"""
 
 from __future__ import annotations
 
@@ -33,7 +36,8 @@ from tests.support.api.rights import Call
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 
-# What the service works with, and what reads clusters for all who may see them. Its other attributes take requests.
+# The service's dependencies, and the components that read clusters on behalf of all authorized users. All other
+# attributes of the service handle requests.
 NO_REQUESTS = {"settings", "store", "backend", "clock", "sites", "leases"}
 NO_REQUESTS |= {"activities", "follower", "monitor", "presences", "attendance"}
 
@@ -64,7 +68,7 @@ async def test_each_request_refuses_the_level_below_its_right(api: ApiClient) ->
     for request in requests_of(api.service).values():
         if (needed := right_of(request).level) > Level.ANYBODY:
             with calling(Level(needed - 1)), pytest.raises(NotPermittedError):
-                request()  # it refuses before it looks at any argument
+                request()  # the permission is checked before the arguments
 
 
 async def test_each_route_names_a_request_or_a_right(api: ApiClient) -> None:

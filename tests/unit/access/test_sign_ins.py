@@ -1,4 +1,7 @@
-"""Each sign-in belongs to its key: it has that key's name, ends with it, and no other key can touch it."""
+"""Tests for web UI sessions and sign-in links.
+
+A session belongs to one key: it shows that key's name, ends with that key, and cannot be affected by other keys.
+"""
 
 from __future__ import annotations
 
@@ -42,7 +45,7 @@ async def owner(api: ApiClient) -> Browser:
 
 
 async def store_rows(api: ApiClient, key: Credentials, kind: str, names: dict[str, str]) -> None:
-    """Write sessions or links as older versions do. `names`: by their token."""
+    """Insert sessions or links in the format of older versions. `names` maps tokens to user names."""
     row = {"kind": kind, "project_id": key.project_id, "role": Role.OPERATOR, "key_sha256": token_digest(key.token)}
     row["until"] = api.clock.now() + timedelta(seconds=SHARE_S)
     rows = [{**row, "token_sha256": token_digest(token), "person": name} for token, name in names.items()]
@@ -124,7 +127,10 @@ async def test_a_guest_is_signed_in_no_longer_than_the_link_works(api: ApiClient
 @pytest.mark.parametrize("pages", [1, 11])
 @pytest.mark.sqlite
 def test_an_open_page_ends_five_seconds_after_its_sign_in(pages: int) -> None:
-    """The time is virtual. A crowd gets its news only every 8 seconds."""
+    """The stream must close on time even with many open pages, which are updated only every 8 seconds.
+
+    The test runs in virtual time.
+    """
     signed_in = {"stays", "ends"}
 
     class Known:
@@ -149,7 +155,10 @@ def test_an_open_page_ends_five_seconds_after_its_sign_in(pages: int) -> None:
 
 
 async def test_a_form_of_another_site_signs_nobody_in(api: ApiClient, key: Credentials) -> None:
-    """Our pages send no referrer, so a browser names the origin `null` for their forms too."""
+    """The origin `null` alone does not identify a cross-site form.
+
+    The web UI sends no referrer, so browsers report that origin for its own forms too.
+    """
     browser, ours = Browser(api), await owner(api)
     (theirs,) = re.findall(r'name="proof" value="(\w+)"', (await browser.get("/sign-in")).text) or [""]
     for proof in ({}, {"proof": ""}, {"proof": theirs}):

@@ -1,6 +1,7 @@
-"""A signed request with a changed, added or missing byte gets 401, never 500, in each of the three signing methods.
+"""Property tests for the three request signing methods.
 
-These tests sign with their own code, written from the published descriptions, so that they find errors in ours.
+A signed request with a changed, added or missing byte must get 401, never 500. The signers here are written
+independently from the published specifications, so that they can reveal bugs in the production code.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ NOW = datetime(2026, 1, 5, 2, 23, 39, tzinfo=UTC)
 _NO_ROUTE = ((404, "CSS.0016"), (400, "APIGW.0101"), (405, "APIGW.0101"))
 SIGNED = ("content-type", "host", "x-sdk-date")
 Signer = Callable[[str, str, str, bytes], str]
-"""AK, SK, date and canonical request to an Authorization header."""
+"""A function that builds an Authorization header from the AK, SK, date and canonical request."""
 
 
 def mac(key: bytes, text: bytes | str) -> bytes:
@@ -69,7 +70,7 @@ DIALECTS = {"access": access, "credential": credential, "derived": derived}
 
 
 def canonical_of(method: str, path: bytes, query: bytes, headers: Mapping[str, str], body: bytes) -> bytes:
-    """The canonical request of a path and a query that are in canonical spelling already."""
+    """Build the canonical request. `path` and `query` must already be in canonical form."""
     lines = [method, path.decode() + "/", query.decode(), *(f"{name}:{headers[name]}" for name in SIGNED)]
     return "\n".join([*lines, "", ";".join(SIGNED), hashlib.sha256(body).hexdigest()]).encode()
 
@@ -96,12 +97,13 @@ def check(request: WireRequest) -> None:
     header = request.header("authorization")
     assert header is not None
     claim = parse_authorization(header.decode("latin-1"))
-    # The Access and old Credential forms do not sign the AK: what protects it is that each has a secret of its own.
+    # The Access and legacy Credential formats do not sign the AK. It is protected only because each AK has its own
+    # secret.
     verify(request, claim, SK if claim.ak == AK else "another-secret", NOW)
 
 
 def changed_bytes(draw: Any, whole: bytes, forbidden: bytes = b"") -> bytes:
-    """One byte changed, put in or left out."""
+    """Return the input with one byte replaced, inserted or deleted."""
     at = draw(st.integers(0, max(len(whole) - 1, 0)))
     byte = bytes([draw(st.integers(0, 255).filter(lambda value: value not in forbidden))])
     ways = [whole[:at] + byte + whole[at + 1 :], whole[:at] + byte + whole[at:], whole[:at] + whole[at + 1 :]]
@@ -110,14 +112,14 @@ def changed_bytes(draw: Any, whole: bytes, forbidden: bytes = b"") -> bytes:
 
 @st.composite
 def tampered(draw: Any, original: WireRequest) -> WireRequest:
-    """The request with one byte changed, in any of its parts; never one that means the same."""
+    """Generate a copy of the request with a one-byte change in any part, excluding equivalent encodings."""
     part = draw(st.sampled_from(["method", "path", "query", "body", *SIGNED, "authorization"]))
     if part == "method":
         method = draw(st.sampled_from(["GET", "PUT", "POST", "PATCH", "DELETE", "HEAD", "OPTIONS"]))
         assume(method != original.method)
         return replace(original, method=method)
     if part in ("path", "query", "body"):
-        # What ends a path or a query on the wire can not be a byte of it.
+        # Exclude the bytes that terminate a path or a query string on the wire.
         new = changed_bytes(draw, getattr(original, part), {"path": b"?# \r\n", "query": b"# \r\n"}.get(part, b""))
         other = replace(original, **{part: new})
         assume(canonical_path(other.path) != canonical_path(original.path) or part != "path")
@@ -129,7 +131,7 @@ def tampered(draw: Any, original: WireRequest) -> WireRequest:
     assume(value.strip() != old)
     if part == "authorization":
         before, _, signature = old.partition(b"Signature=")
-        # Case, and spaces around its parts, are no part of what a header of this kind says.
+        # Case, and whitespace between fields, are not significant in this header.
         assume(value.lower() != old.lower())
         assume(value.replace(b" ", b"").replace(b"\t", b"") != old.replace(b" ", b""))
         assert before
@@ -152,7 +154,10 @@ def test_a_tampered_byte_never_verifies(dialect: str, data: st.DataObject) -> No
 
 
 def parsed_alike(one: WireRequest, other: WireRequest) -> bool:
-    """Whether only the Authorization header differs, and yet claims the very same: a second comma, an unknown field."""
+    """Return whether the requests differ only in Authorization headers that parse to the same value.
+
+    Examples are an extra comma or an unknown field.
+    """
     if replace(one, headers=other.headers) != other:
         return False
     if [pair for pair in one.headers if pair[0] != b"authorization"] != [
@@ -224,7 +229,7 @@ def test_a_made_up_header_is_read_or_refused(text: str) -> None:
             verify(WireRequest("GET", b"/", b"", ((b"x-sdk-date", b"20260105T022339Z"),), b""), claim, SK, NOW)
 
 
-# the same over the app
+# End-to-end tests through the ASGI app
 
 
 async def send(world: World, request: WireRequest) -> tuple[int, dict[str, Any]]:

@@ -1,4 +1,7 @@
-"""Things of another project look as if they did not exist: the answers and the database queries are the same."""
+"""Tests for project isolation.
+
+A resource in another project must produce the same response and database queries as a nonexistent resource.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +28,7 @@ pytestmark = pytest.mark.databases
 
 @dataclass
 class Town:
-    """The project `me` has nothing. The project `them` has a cluster with a task."""
+    """Two projects for isolation tests: `me` is empty, and `them` has a cluster with a task."""
 
     api: ApiClient
     me: Credentials
@@ -36,13 +39,13 @@ class Town:
     statements: list[str]
 
     async def ask(self, who: Credentials, method: str, path: str) -> tuple[httpx.Response, list[str]]:
-        """Return the answer, and its queries without those for the caller's key."""
+        """Send a request and return the response and the SQL statements, excluding those for authentication."""
         for _ in range(2):  # the first request records the use of the key
             await self.api.call(who, "GET", clusters(who))
             await self.api.service.keys.flush()
         self.statements.clear()
         answer = await self.api.call(who, method, path, body=b"" if method == "GET" else b"{}")
-        # The first record of its kind begins a chain. Now and then, a record also shortens the audit log.
+        # Ignore audit log maintenance: the first record of each kind starts a chain, and some records trigger pruning.
         other = ("INSERT INTO audit_chain", "SELECT audit_chain", "DELETE FROM audit", "UPDATE audit_chain")
         return answer, [one for one in self.statements if not one.startswith(other)]
 
@@ -53,7 +56,7 @@ async def open_town(home: Path) -> AsyncIterator[Town]:
         clock = HandClock()
         clock.at = datetime.now(UTC)
         api = ApiClient(lab.service, create_app(lab.service, clock=clock), clock)
-        lab.service.keys._clock = clock  # with a running clock, Shardlift would record the use of keys
+        lab.service.keys._clock = clock  # a running clock would cause last-used updates for keys
         me = await lab.service.create_project("me")
         them = await lab.service.keys.create(lab.cluster.project_id)
         task = await lab.submit()
@@ -64,7 +67,7 @@ async def open_town(home: Path) -> AsyncIterator[Town]:
 
 
 def plain(answer: httpx.Response, *hidden: str) -> tuple[int, dict[str, str], str]:
-    """Return the answer without request id and the given ids."""
+    """Return the status, headers and body, with the request ID and date removed and the given IDs masked."""
     headers = {name: value for name, value in answer.headers.items() if name not in ("x-request-id", "date")}
     text = answer.text
     for one in hidden:
@@ -73,7 +76,7 @@ def plain(answer: httpx.Response, *hidden: str) -> tuple[int, dict[str, str], st
 
 
 async def calls(town: Town) -> list[tuple[str, str]]:
-    """Return method and path of each documented call with a cluster or a task."""
+    """Return the method and path of each documented endpoint that takes a cluster or a task."""
     paths = (await town.api.send("GET", f"{BASE}/openapi.json", {})).json()["paths"]
     named = [path for path in paths if re.search(r"\{(cluster_id|cluster|task_id)\}", path)]
     return [(method.upper(), path) for path in named for method in paths[path]]
@@ -144,7 +147,7 @@ async def test_an_unknown_key_takes_the_same_queries_as_a_wrong_secret(fast_home
         seen: list[str] = []
         engine = api.service.store.database._engine.sync_engine
         event.listen(engine, "before_cursor_execute", lambda *args: seen.append(args[2]))
-        await api.call(made, "GET", clusters(made))  # a correct key may come from the cache
+        await api.call(made, "GET", clusters(made))  # a valid key may be served from the cache
         await api.service.keys.flush()
         answers, work = [], []
         for who in (replace(made, ak="UNKNOWN"), replace(made, sk="wrong")):

@@ -1,4 +1,4 @@
-"""When the check asks for the privileges of restores and rollbacks, on answers of real nodes."""
+"""Tests for the check of restore and rollback privileges, using recorded responses from real nodes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Each decider allows or forbids moves like the engine's own."""
+"""Tests that the allocation deciders allow and reject the same shard moves as the engine."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ CLUSTER_ROUTING = "cluster.routing.allocation."
 
 
 def nodes(**changes: Mapping[str, object]) -> tuple[NodeSeen, ...]:
-    """Return three nodes. `a`, `b` and `c` have changes."""
+    """Return three nodes. The keyword arguments `a`, `b` and `c` override the attributes of each node."""
     return tuple(member(name, **changes.get(letter, {})) for letter, name in zip("abc", NAMES, strict=True))
 
 
@@ -35,7 +35,10 @@ def against(
     persistent: Mapping[str, str] | None = None,
     replica: bool = False,
 ) -> dict[str, str]:
-    """Return the deciders that forbid a move to `target`. The primary is on A, and its replica on B."""
+    """Return the deciders that reject a move to `target`, with their explanations.
+
+    By default, the primary is on node A and its replica on node B.
+    """
     shards = shards or (copy(A, primary=True), copy(B, primary=False))
     observed = seen(
         indices=indices,
@@ -78,7 +81,10 @@ def test_opensearch_is_newer_than_elasticsearch():
 
 
 def test_the_engine_moves_a_segment_replicated_primary_to_a_newer_node():
-    """Its decider looks for the type of replication in the node's settings, where the engine refuses it."""
+    """The engine's version decider does not detect segment replication.
+
+    The decider reads the replication type from the node settings, where the engine does not allow that setting.
+    """
     segments = (index(settings={"index.replication.type": "SEGMENT"}),)
     assert against(C, indices=segments, members=nodes(c={"version": "3.4.0"})) == {}
 
@@ -103,7 +109,7 @@ def test_a_segment_replicated_primary_goes_to_a_newer_node_only_if_no_other_take
         ("exclude._name", "lab-1-ess-esn-3-*", False),
         ("exclude._name", "lab-1-ess-esn-?-1", True),  # only `*` is a wildcard
         ("exclude._id", f"id-{C}", False),
-        ("exclude._id", "id-*", True),  # ids are exact
+        ("exclude._id", "id-*", True),  # IDs must match exactly
         ("require._ip", "10.*", True),
         ("require._ip", "11.*", False),
         ("require.zone", "zone-a", True),
@@ -111,7 +117,7 @@ def test_a_segment_replicated_primary_goes_to_a_newer_node_only_if_no_other_take
         ("require.box", "hot", False),
         ("include.box", "hot", False),
         ("exclude.box", "hot", True),
-        ("require._host", "some-host", True),  # host names are unknown, but Shardlift also asks the engine
+        ("require._host", "some-host", True),  # host names are unknown; Shardlift also queries the engine
         ("exclude._name", "", True),
     ],
 )

@@ -1,4 +1,4 @@
-"""Batches of nodes that stop together pass the rules, whatever the cluster is like."""
+"""Property test that generated node batches pass the safety rules for any cluster."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Which nodes a person means by a name, a position or a pattern, and what Shardlift suggests otherwise."""
+"""Tests for selecting nodes by name, position or pattern, and for suggestions when nothing matches."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Nodes in containers and on this machine, as far as that needs no Docker engine."""
+"""Tests for nodes in containers and on the local machine. No Docker engine is required."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ def test_a_node_that_its_container_names_cannot_be_a_canary() -> None:
 
 
 def test_a_disabled_security_plugin_has_no_old_documents() -> None:
-    response = {"error": "no handler found for uri [/_plugins/_security/api/validate] and method [GET]"}  # of 2.19.1
+    response = {"error": "no handler found for uri [/_plugins/_security/api/validate] and method [GET]"}  # 2.19.1
     assert is_old_security(response) is False
 
 

@@ -1,4 +1,7 @@
-"""A restore takes steps in proportion to its indices. It is planned in the event loop, while it holds the lease."""
+"""Tests that the cost of a restore grows linearly with the number of indices.
+
+A restore is planned in the event loop while the cluster lease is held.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +23,7 @@ GROWTH_MAX = 11  # for ten times the indices
 
 
 class Name(str):
-    """Makes the comparisons of `name in names` count as calls."""
+    """A string whose equality checks, as in `name in names`, are counted as function calls."""
 
     __slots__ = ()
     __hash__ = str.__hash__
@@ -68,7 +71,11 @@ def test_a_plan_for_ten_times_the_indices_takes_ten_times_the_steps(
 
 
 async def count_completion_steps(indices: int) -> int:
-    """Half of the indices are in data streams. Each of the others has an alias. Templates and policies grow too."""
+    """Count the function calls needed to complete a restore of the given number of indices.
+
+    Half of the indices are in data streams, and each of the others has an alias. The number of templates and policies
+    grows in proportion.
+    """
     streams, plain = build_streams(indices // 2, 10), [Name(f"p{at // 10:03}-{at:04}") for at in range(indices // 2)]
     contents, series = build_contents(streams, *plain), [*streams, *(name[:4] for name in plain[::10])]
     templates = {name: {"index_patterns": [f"{name}*"], "data_stream": {}} for name in series}

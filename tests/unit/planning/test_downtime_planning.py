@@ -1,4 +1,4 @@
-"""Before a task with a downtime exists: its rules, its plan, its estimate, and what its check says."""
+"""Tests for planning a full-cluster restart: rules, plan, time estimate and check output."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The dry run predicts only legal moves, accounts for every copy, and names a working remedy for each obstacle."""
+"""Tests for the evacuation dry run.
+
+The dry run must predict only valid moves, account for every shard copy, and give a working remedy for each obstacle.
+"""
 
 from __future__ import annotations
 
@@ -103,7 +106,7 @@ def stuck_copies_have_no_legal_target(asked: RuleInput, plan: Plan) -> None:
 
 
 def dry_run_of(**given: object) -> tuple[Forecast, list[str], str]:
-    """Return the dry run, the severities of its findings, and the first finding's text."""
+    """Return the forecast, the severities of its findings, and the text of the first finding."""
     plan, result, findings = plan_and_forecast(rule_input(**given))
     assert result is not None
     mine = [finding for finding in findings if finding.rule == "drain_can_end"]
@@ -126,7 +129,7 @@ def test_a_healthy_cluster_can_be_drained():
 
 
 def test_a_node_that_took_over_its_spare_nodes_data_is_as_full_as_before():
-    """The last node has two shards of an index that may have one on each node. Its spare node can take only one."""
+    """The last node holds two shards of an index limited to one per node, so its spare node can take only one."""
     names = ("node-0", "node-1", "node-2")
     nodes, members = many(names, 3)
     limited = index(primaries=2, settings={f"{ROUTING}total_shards_per_node": "1"})
@@ -243,7 +246,7 @@ def test_an_index_on_all_nodes_shrinks_and_grows_again():
 
 
 def evacuation_of(node: str, **given: object) -> tuple[Forecast, dict[str, str]]:
-    """Return the dry run of this node alone, and the target of each index's copy."""
+    """Return the forecast for evacuating a single node, and the target node of each index."""
     moves: list[Move] = []
     asked = rule_input(**given)
     batches = tuple(batch for batch in draft_plan(asked).batches if batch[0].name == node)
@@ -252,7 +255,7 @@ def evacuation_of(node: str, **given: object) -> tuple[Forecast, dict[str, str]]
 
 
 def test_the_dry_run_moves_a_small_copy_to_make_room_for_a_large_one():
-    """Only B has room for the large copy. The small copy went there first, and must go to C instead."""
+    """Only node B has space for the large copy, so the small copy first assigned to B must go to C instead."""
     nodes = (member(A), member(B, disk_available_bytes=190), member(C, disk_available_bytes=170))
     indices = (
         index("small", replicas=0, settings={f"{ROUTING}exclude._name": "nobody"}),
@@ -278,7 +281,10 @@ def test_a_node_with_too_little_room_for_most_copies_still_takes_a_small_one():
 
 
 def test_an_upgraded_node_has_another_id():
-    """The index may only be on two nodes, named by id. Its copy can leave the first of them, but never return."""
+    """An upgraded node gets a new ID, so it no longer matches an allocation filter on `_id`.
+
+    The index is restricted to two nodes. Its copy can leave the first one but can never return.
+    """
     names = ["node-a", "node-b", "node-c", "node-d"]
     nodes, members = many(names, 1)
     bound = index("bound", replicas=0, settings={f"{ROUTING}include._id": "id-node-c,id-node-d"})
@@ -337,7 +343,7 @@ def test_many_obstacles_make_few_findings():
 
 
 def test_a_replica_cannot_go_to_an_older_node_than_its_primary():
-    """The primary is on the only upgraded node. Its replica is on an old node, and cannot move, but need not."""
+    """With the primary on the only upgraded node, its replica cannot leave an old node, but does not need to."""
     nodes = (member(A, "3.4.0"), member(B), member(C))
     cluster = replace(
         CLUSTER, nodes=tuple(replace(node, image_id=NEW.id) if node.name == A else node for node in CLUSTER.nodes)

@@ -1,4 +1,4 @@
-"""`shardlift check` predicts each node's evacuation, and compares the prediction with the engine's own answers."""
+"""Tests that `shardlift check` forecasts each node's evacuation and verifies the forecast with the engine."""
 
 from __future__ import annotations
 
@@ -75,7 +75,7 @@ async def test_check_reports_moves_that_only_the_engine_refuses(lab: Lab):
     report = await check(lab)
     assert report.forecast is not None
     full = report.forecast.first_moves[0].target
-    # The disk is full, but the observation of the cluster is older. Only the engine's answer shows it.
+    # The disk fills up after the cluster was observed, so only the engine's response reveals it.
     world, engine = lab.world, lab.service.backend.engine
     seen = await engine(lab.cluster).observe()
     world.nodes[full].filler_bytes = world.nodes[full].disk_bytes
@@ -143,7 +143,7 @@ MIXES = [
 @pytest.mark.parametrize("own", MIXES, ids=lambda own: next(iter(own), "none").rpartition(".")[2])
 @pytest.mark.parametrize("aware", [False, True])
 async def test_planning_and_simulator_allow_the_same_moves(own: dict[str, str], aware: bool):
-    """Both implement the engine's deciders, and share no code. Any difference is a mistake in one of them."""
+    """The planner and the simulator implement the engine's deciders independently, so any difference is a bug."""
     cluster = make_cluster("p" * 32, 5, ("zone-a", "zone-b"))
     world = build_world(cluster, FastClock(100), indices=[IndexSpec("books", 3, 1, 2**30)])
     world.indices["books"].settings.update(own)

@@ -1,4 +1,4 @@
-"""The dry run of a large cluster is as complete and legal as that of a small one."""
+"""Tests that the dry run stays complete and valid on large clusters."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The ETA never grows while time passes, and is exact if all nodes take the same time."""
+"""Tests for the task ETA.
+
+The ETA must never increase as time passes, and must be exact if all nodes take equally long.
+"""
 
 from __future__ import annotations
 
@@ -42,7 +45,7 @@ def in_range(found: Eta) -> bool:
 @settings(max_examples=50)
 @given(tasks, SECONDS, SECONDS, st.sampled_from([TaskStatus.SUCCESS, TaskStatus.FAILED, TaskStatus.PARTIAL_FAILED]))
 def test_every_eta_is_possible(task: Task, first_s: float, more_s: float, end: TaskStatus) -> None:
-    """It is never negative, never grows while time passes, and needs a measured time of each remaining sub-step."""
+    """Check the ETA's invariants, including that it requires a measurement for every remaining sub-step."""
     begun = now_of(task)
     earlier = eta(task, begun + timedelta(seconds=first_s))
     later = eta(task, begun + timedelta(seconds=first_s + more_s))
@@ -60,7 +63,7 @@ def test_every_eta_is_possible(task: Task, first_s: float, more_s: float, end: T
 @settings(max_examples=50)
 @given(st.lists(SECONDS, min_size=ORDERS, max_size=ORDERS), st.integers(ORDERS, NODES * ORDERS - 1))
 def test_the_eta_is_exact_if_all_nodes_take_the_same_time(took_s: list[float], done: int) -> None:
-    # The final balancing takes as long as an evacuation. A timedelta is exact to a microsecond.
+    # The final rebalancing takes as long as an evacuation. A timedelta has microsecond precision.
     truth_s = sum((took_s * NODES)[done:]) + took_s[0]
     assert abs(eta_s(task_after(done, took_s * NODES)) - truth_s) <= 1e-3 + 1e-9 * truth_s
 
@@ -120,7 +123,7 @@ def test_the_time_until_its_window_opens_counts() -> None:
 
 
 def test_what_a_batch_does_at_once_counts_once() -> None:
-    """The task has two batches of two nodes. In the second, both boot: one began 20 s before the other."""
+    """The task has two batches of two nodes. Both nodes of the second batch are booting, 20 seconds apart."""
     pairs = make_task(make_cluster("p", IMAGE, nodes=NODES), IMAGE, batch_size=2).plan
     task = replace(task_after(2 * ORDERS), plan=pairs)
     task = with_row(task, 2 * ORDERS, begin=None, status=StepStatus.WAITING)
@@ -141,7 +144,7 @@ STOP_S = 60.0
 
 
 def with_spares(task: Task, *, runs: int = 1, takes_over: bool = True) -> Task:
-    """Return the task with the strategy `surge`, in so many runs of equal length. Each run has its own spare node."""
+    """Return the task with a `surge` plan, split into `runs` equal groups that each have a spare node."""
     nodes = list(task.plan.nodes)
     each = len(nodes) // runs
     for at, node in enumerate(nodes):
@@ -153,7 +156,10 @@ def with_spares(task: Task, *, runs: int = 1, takes_over: bool = True) -> Task:
 
 
 def of_surge(done: int, *, boots: tuple[int, ...] = (0,)) -> Task:
-    """Return a task with sub-steps of a minute. The nodes of these numbers waited 9 s longer for a spare node."""
+    """Return a task whose sub-steps take one minute each.
+
+    The nodes at the positions in `boots` waited an extra 9 seconds for a spare node to start.
+    """
     took_s = [60.0] * NODES * ORDERS
     for node in boots:
         took_s[node * ORDERS] += 9
@@ -164,7 +170,7 @@ def of_surge(done: int, *, boots: tuple[int, ...] = (0,)) -> Task:
 
 
 def test_the_boot_of_the_spare_node_is_no_part_of_the_evacuation() -> None:
-    """The last node leaves nothing to balance. Shardlift stops its spare node as it stops other nodes."""
+    """No rebalancing follows the last node, and its spare node takes as long to stop as any other node."""
     whole_s = 3 * NODE_S + STOP_S
     task = with_spares(of_surge(ORDERS))
     assert eta_s(task) == whole_s

@@ -1,4 +1,7 @@
-"""The ETA of evacuations depends on bytes and copies. For later nodes, the plan estimates both."""
+"""Tests for the evacuation ETA, which depends on the bytes and shard copies to move.
+
+For later nodes, both figures come from the plan.
+"""
 
 from __future__ import annotations
 
@@ -11,10 +14,11 @@ from tests.support.clusters.eta_tasks import ORDERS, eta_s, evacuated, with_row
 
 
 def leaving(moved: dict[str, int], plan: Leaving | None = None, *, left: dict[str, int] | None = None) -> Task:
-    """Return a task after its first node.
+    """Return a task whose first node is finished.
 
-    `moved`: what that node's evacuation moved. `plan`: what has to leave each node. `left`: what has to leave the
-    second node, whose evacuation has begun.
+    `moved`: the amounts moved off the first node.
+    `plan`: the amounts planned to move off each node.
+    `left`: the amounts remaining on the second node, whose evacuation has started.
     """
     task = with_row(evacuated(ORDERS, moved, balancing=FinalBalancing(0, 0)), ORDERS, progress=left or {})
     if plan is None:
@@ -24,7 +28,7 @@ def leaving(moved: dict[str, int], plan: Leaving | None = None, *, left: dict[st
 
 
 def evacuations_s(task: Task) -> float:
-    """Return the part of the ETA that three evacuations take."""
+    """Return the seconds of the ETA that are spent on the three remaining evacuations."""
     return eta_s(task) - 3 * (ORDERS - 1) * 60.0
 
 

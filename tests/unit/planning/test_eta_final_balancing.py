@@ -1,4 +1,4 @@
-"""The ETA of the final balancing, which no earlier node has measured."""
+"""Tests for the ETA of the final rebalancing, for which earlier nodes provide no measurement."""
 
 from __future__ import annotations
 
@@ -20,13 +20,16 @@ ONE_LEFT = (NODES - 1) * ORDERS
 
 
 def fast(done: int = ONE_LEFT, *, limit: int | None = None, **plan: object) -> Task:
-    """Return a task whose evacuations moved 100 bytes per second. `limit`: the recovery limit before the task."""
+    """Return a task whose evacuations moved 100 bytes per second.
+
+    `limit` is the recovery rate limit that was in effect before the task started.
+    """
     limited = {} if limit is None else {"recovery_limit_before_bytes_per_s": limit}
     return evacuated(done, {"bytes_moved": 6000} | limited, **plan)
 
 
 def balancing_s(task: Task) -> float:
-    """Return the ETA of a task with one remaining node, without that node."""
+    """Return the rebalancing part of the ETA, in seconds, for a task with one node remaining."""
     return eta_s(task) - NODE_S
 
 
@@ -81,7 +84,7 @@ def test_shardlift_reads_the_plan_of_an_older_release() -> None:
 def in_zones(
     *zones: str, aware: bool = True, settings: ClusterSettings = NO_SETTINGS, **more: object
 ) -> FinalBalancing:
-    """Return the balancing of three nodes in these zones. The first two have a copy of 10 bytes."""
+    """Forecast the final rebalancing of three nodes in the given zones. The first two hold a 10-byte copy each."""
     nodes = tuple(member(name, attributes={"zone": zone}) for name, zone in zip(NAMES, zones, strict=True))
     seen = observations.seen(nodes=nodes, **more)
     return final_balancing(build_state(seen, observations.CLUSTER.nodes, nodes[0].release), settings, aware=aware)
@@ -106,7 +109,7 @@ def test_then_each_node_gets_as_many_copies() -> None:
         at_once = ClusterSettings(persistent={"cluster.routing.allocation.cluster_concurrent_rebalance": text})
         found = in_zones("zone-a", "zone-a", "zone-b", settings=at_once, shards=shards, indices=indices)
         assert found == FinalBalancing(50, rounds)
-    # Even if engines may not balance, two copies in one zone separate.
+    # Two copies in the same zone are separated even if rebalancing is disabled.
     never = ClusterSettings(transient={"cluster.routing.rebalance.enable": "none"})
     assert in_zones("zone-a", "zone-a", "zone-b", settings=never, shards=shards, indices=indices) == FinalBalancing(
         40, 1

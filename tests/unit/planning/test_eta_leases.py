@@ -1,4 +1,4 @@
-"""The ETA of waits for retention leases, in the sub-step "Allocation hold"."""
+"""Tests for the ETA of retention lease waits in the "Allocation hold" sub-step."""
 
 from __future__ import annotations
 
@@ -12,7 +12,10 @@ HOLD = 4
 
 
 def with_waits(done: int, waits: dict[int, tuple[float, bool]]) -> Task:
-    """Return a task with sub-steps of a minute. `waits`: node number, further seconds of its hold, and "again"."""
+    """Return a task whose sub-steps take one minute each, plus retention lease waits.
+
+    `waits` maps a node's position to the extra seconds it waited and whether the wait is expected to recur.
+    """
     took_s = [60.0] * NODES * ORDERS
     for node, (wait_s, _) in waits.items():
         took_s[node * ORDERS + HOLD] += wait_s
@@ -23,7 +26,7 @@ def with_waits(done: int, waits: dict[int, tuple[float, bool]]) -> Task:
 
 
 def waits_s(task: Task) -> float:
-    """Return the ETA without the minutes of two nodes and of the final balancing."""
+    """Return the ETA in seconds, minus the base duration of two nodes and the final rebalancing."""
     return eta_s(task) - 2 * NODE_S - 60
 
 
@@ -50,8 +53,8 @@ def retained(behind: int, *, docs: int = 1_000_000) -> tuple[RetainedCopy, ...]:
 @pytest.mark.parametrize(
     ("looks", "again"),
     [
-        ([(0, retained(900_000))], False),  # nobody knows
-        ([(0, retained(900_000)), (20, retained(900_000)), (21, retained(0))], False),  # loaded before
+        ([(0, retained(900_000))], False),  # one sample is inconclusive
+        ([(0, retained(900_000)), (20, retained(900_000)), (21, retained(0))], False),  # writes ended earlier
         ([(0, retained(60_000)), (20, retained(100_000)), (21, retained(0))], True),  # 57,000 in 30 s
         ([(0, retained(60_000)), (20, retained(90_000)), (21, retained(0))], False),  # 43,000
         ([(5, retained(0)), (5, retained(90_000))], False),

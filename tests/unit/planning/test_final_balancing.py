@@ -1,4 +1,4 @@
-"""After the last node: wait until the cluster is stable."""
+"""Tests for waiting until the cluster is stable after the last node."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class Nothing:
 
 @dataclass
 class Balancing:
-    """An engine that balances in rounds of three seconds. A wait ends with a round, or with its time limit."""
+    """A fake engine that rebalances in 3-second rounds. A health request waits for one round or its timeout."""
 
     clock: VirtualClock
     rounds: int
@@ -37,7 +37,7 @@ class Balancing:
         self.waits.append(timeout_s)
         ends = self.rounds == 0 or timeout_s >= 3
         await self.clock.sleep(min(timeout_s, 3) if self.rounds else 0)
-        # Every other answer is from the moment between two rounds.
+        # Every other response falls in the gap between two rounds.
         between = ends and len(self.waits) % 2 == 1
         self.rounds -= ends and self.rounds > 0
         relocating = 0 if between or not self.rounds else 2

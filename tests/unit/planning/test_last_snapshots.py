@@ -1,4 +1,4 @@
-"""Each check says what the cluster could be restored from."""
+"""Tests for the snapshot coverage that a check reports."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A check does not take the first moment of a new index for a problem."""
+"""Tests that a check does not report the initializing shards of a new index as a problem."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def test_only_what_stays_is_reported() -> None:
 
 @pytest.mark.parametrize(("age_s", "replicas", "refused"), [(5, 1, False), (5, 3, True), (3600, 1, True)])
 def test_a_young_index_may_need_longer_than_both_looks(age_s: int, replicas: int, refused: bool) -> None:
-    """A busy cluster takes its time. But three replicas will never fit on three nodes."""
+    """A new index may start slowly on a busy cluster, but three replicas can never fit on three nodes."""
     calm = rule_input(Strategy.IN_PLACE)
     starts = copy(NAMES[0], primary=True, index="logs-1", state=CopyState.INITIALIZING)
     waits = copy(None, primary=False, index="logs-1", unassigned_reason="INDEX_CREATED")

@@ -1,4 +1,4 @@
-"""The plan has every node once, in a safe order, for every cluster that hypothesis can draw."""
+"""Tests that the plan contains every node exactly once, in a safe order, for any generated cluster."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ Case = tuple[tuple[Node, ...], dict[str, tuple[str, ...]], set[str], str | None]
 
 @st.composite
 def clusters(draw: st.DrawFn) -> Case:
-    """Draw nodes with their roles, the missing nodes and the elected master."""
+    """Generate nodes, their roles, the set of missing nodes and the elected master."""
     kinds = draw(st.lists(st.sampled_from(KINDS), min_size=1, max_size=12))
     nodes = tuple(
         replace(
@@ -89,14 +89,14 @@ def test_a_missing_node_comes_first_and_needs_no_evacuation(strategy: Strategy) 
 
 @st.composite
 def placements(draw: st.DrawFn) -> dict[str, list[str]]:
-    """Draw the nodes with a copy of each of up to 8 indices. The first one has the primary."""
+    """Generate the nodes that hold each of up to 8 indices. The first node of each list holds the primary."""
     names = st.permutations(NAMES).flatmap(lambda p: st.integers(1, 3).map(lambda n: list(p[:n])))
     return {f"index-{at}": draw(names) for at in range(draw(st.integers(0, 8)))}
 
 
 @given(placements(), st.sampled_from(list(Strategy)))
 def test_a_plan_never_stops_a_last_copy(holders: dict[str, list[str]], strategy: Strategy) -> None:
-    """If there is a plan for `in_place`, every shard keeps a started copy while any node is away."""
+    """An `in_place` plan must keep a started copy of every shard while any node is down."""
     shards = tuple(
         copy(node, primary=at == 0, index=index) for index, nodes in holders.items() for at, node in enumerate(nodes)
     )

@@ -1,4 +1,4 @@
-"""Runs the printed commands for a canary in a mount namespace, with stubs for systemd and apt."""
+"""Tests for the printed canary rejection commands, run in a mount namespace with stubs for systemd and apt."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Wazuh, Graylog and others bring their own engine: nothing that people copy names the vendor's package or unit."""
+"""Tests for products that bundle their own engine, such as Wazuh and Graylog.
+
+Commands printed for them must not refer to the engine vendor's package or systemd unit.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The recovery rate stays within its bounds, and never rises without knowledge of the load."""
+"""Tests that the recovery rate limit stays within bounds and never increases while the load is unknown."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ IDLE = {"heap_used_percent": 40, "rejected_total": 0, "search_total": 0, "search
 
 
 def nodes(**odd: object) -> tuple[NodeSeen, ...]:
-    """Return three idle nodes. `odd`: other values for the last one."""
+    """Return three idle nodes. Keyword arguments override the attributes of the last node."""
     idle = tuple(member(name, **IDLE) for name in NAMES)
     return (*idle[:-1], replace(idle[-1], **odd))  # type: ignore[arg-type]
 
@@ -53,7 +53,7 @@ def test_the_limit_stays_within_its_bounds(base: int, factor: int, loads: list[L
 
 @given(st.integers(1, 2**50), st.integers(1, 100), st.integers(0, 2**60))
 def test_the_limit_returns_to_its_bounds(base: int, factor: int, present: int) -> None:
-    """The operator may have lowered the factor."""
+    """The current limit can be out of range because the operator lowered the factor."""
     assert all(base <= next_limit_bytes(base, present, load, factor) <= base * factor for load in Load)
 
 

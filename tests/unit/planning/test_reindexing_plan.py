@@ -1,4 +1,4 @@
-"""Which indices Shardlift builds again, in which order, how the new ones look, and what it cannot do."""
+"""Tests for planning index rebuilds: selection, order, new index definitions and unsupported cases."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What stands against the return of a canary, and what an operator is told to do on its host."""
+"""Tests for the conditions that prevent a canary rejection, and for the manual rejection instructions."""
 
 from __future__ import annotations
 

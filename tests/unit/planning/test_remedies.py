@@ -1,4 +1,4 @@
-"""Remedies fit the task at hand, and destroy nothing without a word."""
+"""Tests that remedies match the task type and warn before any destructive action."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ MOUNTED = {"index.store.type": "snapshot", "index.store.snapshot.partial": "true
 
 
 def as_task(asked: RuleInput, task: str) -> RuleInput:
-    """Return the question for all nodes, which keep their release."""
+    """Return the rule input for a task of the given type that covers all nodes and keeps their version."""
     first = asked.seen.nodes[0]
     image = replace(OLD, engine=first.engine, version=first.version)
     chosen = frozenset(node.name for node in asked.cluster.nodes)
@@ -78,7 +78,7 @@ def words(finding: Finding) -> str:
 def test_no_finding_of_a_restart_or_a_move_speaks_of_an_upgrade_or_its_options(task: str) -> None:
     texts = {words(one) for trouble in TROUBLES for one in plan_and_forecast(as_task(trouble, task))[2]}
     texts |= {remedy(as_task(rule_input(), task), "books", decider) for decider in DECIDERS}
-    # A command of its own, between backticks, has options of its own.
+    # Ignore commands in backticks, which have their own options.
     texts = {re.sub("`[^`]*`", "", text) for text in texts}
     assert {text for text in texts if re.search("upgrad|strateg|batch", text)} == set()
     assert {name for text in texts for name in re.findall(r"--[a-z-]+", text)} <= options_of(TASKS[task][0])
@@ -134,7 +134,7 @@ def test_a_mounted_index_moves_within_its_tier_or_blocks_a_restart(role: str, se
 
 
 def destroys(way: Way, asked: RuleInput) -> bool:
-    """Whether the way deletes an index, or leaves a shard fewer copies than it has started."""
+    """Return whether a remedy option deletes an index or reduces a shard below its number of started copies."""
     for method, path, body in way.requests:
         names = unquote(path.split("/")[1]).split(",")
         if method == "DELETE" and (not path.startswith("/_") or path.startswith("/_dangling")):

@@ -1,4 +1,7 @@
-"""No remedy is printed untried: each has a test or a reason, and each command of ours has only options that exist."""
+"""Tests that every printed remedy is tested or has a documented exemption.
+
+Printed `shardlift` commands must also use only options that exist.
+"""
 
 from __future__ import annotations
 
@@ -45,7 +48,10 @@ def leaves() -> dict[str, Any]:
 
 
 def mistake(line: str, leaves: dict[str, Any]) -> str | None:
-    """Return what the command line would refuse. A command without arguments only names itself."""
+    """Return the reason why the CLI would reject a command line, or None if it is valid.
+
+    A command without arguments is only a mention of that command, so its required parameters are not checked.
+    """
     words = shlex.split(re.split(r" [>|&]", line)[0].replace("\0", "VALUE"))
     name = next((one for one in (" ".join(words[:2]), words[0]) if one in leaves), None)
     if name is None:
@@ -66,7 +72,7 @@ def mistake(line: str, leaves: dict[str, Any]) -> str | None:
                 next(rest, None)
     if len(arguments) > len(places) and not any(one.nargs == -1 for one in places):
         return "too many arguments"
-    needed = [one for one in params if one.required or (name, one.name) == ("upgrade", "to")]  # it says so itself
+    needed = [one for one in params if one.required or (name, one.name) == ("upgrade", "to")]  # checked at run time
     lacks = [one.name for one in needed if one not in (*given, *places[: len(arguments)])]
     return f"{lacks[0]} is missing" if arguments and lacks else None
 

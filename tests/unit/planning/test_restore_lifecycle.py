@@ -1,4 +1,7 @@
-"""ILM and ISM after a restore. No build of ISM is available, so `FakeIsm` responds as its source code does."""
+"""Tests for ILM and ISM policies after a snapshot restore.
+
+No build of the ISM plugin is available, so `FakeIsm` is modeled on its source code.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +31,7 @@ AGES = {"logs-old": 40, "logs-young": 3}
 
 
 def ism_policy(*conditions: dict[str, object]) -> dict[str, Any]:
-    """Return a chain of states that ends with a deletion."""
+    """Return an ISM policy with one transition per condition and a final delete state."""
     states = [
         {"name": f"s{at}", "actions": [], "transitions": [{"state_name": f"s{at + 1}", "conditions": condition}]}
         for at, condition in enumerate(conditions)

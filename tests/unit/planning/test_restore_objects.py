@@ -1,4 +1,7 @@
-"""Which templates, pipelines and aliases a restore adds. long/engines/test_application_restores.py runs real ones."""
+"""Tests for the templates, pipelines and aliases that a restore recreates.
+
+See long/engines/test_application_restores.py for tests against real engines.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +18,7 @@ WRITES, READS = {"is_write_index": True}, {"is_write_index": False}
 
 
 def planned_aliases(saved: dict, current: dict, indices: tuple[str, ...] = ()) -> list[dict | str]:
-    """Return the actions for the restored index `old`, or the reason for each missing alias."""
+    """Return the alias actions for the restored index `old`, with a reason in place of each skipped alias."""
     target = ClusterObjects(aliases=current, indices=dict.fromkeys(indices, IndexLinks()))
     changes = plan_aliases(["old"], ClusterObjects(aliases=saved), target)
     return [
@@ -87,7 +90,7 @@ def test_a_template_of_elasticsearch_6_loses_its_type_in_later_versions() -> Non
 
 
 def test_aliases_of_data_streams_and_system_dates() -> None:
-    """As `DataStreamMetadata` and `ComposableIndexTemplate` of Elasticsearch 9.2 write them."""
+    """The sample data follows `DataStreamMetadata` and `ComposableIndexTemplate` in Elasticsearch 9.2."""
     streams = {"data_stream_aliases": {"all": {"data_streams": ["logs"], "write_data_stream": "logs"}}}
     template = {"index_patterns": ["logs"], "created_date_millis": 1, "modified_date_millis": 2}
     found = objects_of({"metadata": {"data_stream": streams, "index_template": {"index_template": {"t": template}}}})

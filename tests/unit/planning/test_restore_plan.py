@@ -1,4 +1,4 @@
-"""What a restore brings back under which names, and what it refuses."""
+"""Tests for restore planning: index selection, renaming and rejected requests."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""Which copies can return to a node without copying files.
+"""Tests for predicting which shard copies can recover without copying files.
 
-`tests/flows/execution/test_retention_leases.py` waits for them.
+`tests/flows/execution/test_retention_leases.py` tests the wait for retention leases.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from shardlift.simulator.parts import MIB
 
 @given(st.integers(0, 10**9), st.integers(0, 10**9))
 def test_a_copy_keeps_its_lease_with_a_margin(docs: int, behind: int) -> None:
-    """Shardlift uses half of what the engine's own rule allows."""
+    """Shardlift allows only half the lag at which the engine discards a retention lease."""
     copy = RetainedCopy("index", 0, docs, behind, 1)
     if not copy.rebuilt:
         assert behind + docs // 20 <= docs / 10 + 1
@@ -31,9 +31,9 @@ def test_a_copy_keeps_its_lease_with_a_margin(docs: int, behind: int) -> None:
         (10**5, 10**5, 500 * MIB, 40 * MIB, False),
         (10**5, 10**5, 700 * MIB, 40 * MIB, True),
         (10**5, 10**5, 100 * MIB, 4 * MIB, True),
-        (10**5, 10, 700 * MIB, 40 * MIB, False),  # it keeps its lease
+        (10**5, 10, 700 * MIB, 40 * MIB, False),  # the copy keeps its lease
         (10**6, 10**6, 208, 40 * MIB, True),  # written within the last 10 s
-        (0, 10**6, 208, 40 * MIB, True),  # and not refreshed
+        (0, 10**6, 208, 40 * MIB, True),  # same, but not refreshed yet
     ],
 )
 def test_a_wait_pays_if_the_copy_would_take_long(docs, behind, size_bytes, bytes_per_s, pays) -> None:
@@ -57,7 +57,7 @@ def test_the_last_renewal_tells_when_the_next_one_comes(age_s, within_s) -> None
         ([loaded(100, 28)], 3),
         ([loaded(100, 21)], None),
         ([loaded(150, 21), loaded(150, 21)], 10),
-        ([loaded(100, 28), loaded(100, 2)], 3),  # the second index is not worth 26 s more
+        ([loaded(100, 28), loaded(100, 2)], 3),  # the second index does not justify another 26 s
         ([loaded(1, 28), loaded(1000, 2)], 29),
         ([], None),
     ],
@@ -72,7 +72,7 @@ def test_a_short_wait_pays_for_smaller_copies(copies, wait_s) -> None:
         (None, [], 40),
         ("5mb", [], 5),
         ("200mb", [(100 * MIB, 10_000), (200 * MIB, 5000)], 20),
-        ("5mb", [(100 * MIB, 1000)], 5),  # the limit was higher then
+        ("5mb", [(100 * MIB, 1000)], 5),  # measured under a higher limit
         (None, [(1000, 500), (100 * MIB, 0)], 40),
     ],
 )

@@ -1,4 +1,4 @@
-"""Every declared rule runs."""
+"""Tests that every declared rule is registered."""
 
 from __future__ import annotations
 

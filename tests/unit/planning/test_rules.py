@@ -1,4 +1,4 @@
-"""Each rule has no finding on a healthy cluster, and a complete finding on an unhealthy one."""
+"""Tests that each rule passes on a healthy cluster and reports a complete finding on an unhealthy one."""
 
 from __future__ import annotations
 
@@ -217,7 +217,7 @@ def test_a_node_with_a_last_copy_may_not_stop() -> None:
 
 
 def test_a_replica_may_wait_for_a_second_upgraded_node() -> None:
-    """Its primary is on the only upgraded node. No other unassigned copy is normal."""
+    """An unassigned replica is expected only if its primary is on the only upgraded node."""
     mixed = (member(NAMES[0], "3.4.0"), member(NAMES[1]), member(NAMES[2]))
     waiting = (copy(NAMES[0], primary=True), copy(None, primary=False))
     assert unexplained_unassigned(seen(nodes=mixed, shards=waiting)) == ()
@@ -233,7 +233,7 @@ def test_a_replica_may_wait_for_a_second_upgraded_node() -> None:
 
 
 def test_a_replica_may_wait_although_an_upgraded_node_is_free() -> None:
-    """That node is in the zone of the primary, or in another tier."""
+    """The other upgraded node cannot hold the replica if it is in the primary's zone or in a different tier."""
     waiting = (copy(NAMES[0], primary=True), copy(None, primary=False))
     zones = {NAMES[0]: "a", NAMES[1]: "a", NAMES[2]: "b"}
     zoned = tuple(
@@ -268,7 +268,7 @@ def test_the_rules_find_exclusions_by_name_id_address_and_zone() -> None:
         assert finding.rule == "no_leftover_excludes"
         assert f'"cluster.routing.allocation.exclude.{key}": "gone"' in finding.remedy
     gone = ClusterSettings(persistent={"cluster.routing.allocation.exclude._id": "id-lab*"})
-    assert check_plan(rule_input(settings=gone)) == ()  # wildcards do not match ids
+    assert check_plan(rule_input(settings=gone)) == ()  # wildcards do not match IDs
 
 
 def test_a_node_that_someone_else_evacuates_may_not_stop() -> None:
@@ -314,7 +314,7 @@ def test_the_low_watermark_in_force(low: str, headroom: str | None, *, above: bo
 
 
 def test_an_evacuated_node_may_stop_although_another_node_is_full() -> None:
-    """The other node is full because it has the evacuated copies. They return soon."""
+    """The other node is full only temporarily, because it holds the evacuated shard copies."""
     nodes = (*(member(name) for name in NAMES[:2]), member(NAMES[2], disk_available_bytes=140))
     (finding,) = check_node(rule_input(node=CLUSTER.nodes[0], nodes=nodes))
     assert (finding.rule, finding.severity) == ("disk_watermarks", Severity.WARN)
@@ -386,7 +386,7 @@ def test_a_few_pending_tasks_are_normal() -> None:
 
 
 def test_the_plan_warns_of_settings_that_the_target_archives() -> None:
-    """Real nodes of 2.19.4 and 7.10.2 had these settings, and the target archived them."""
+    """These settings come from real 2.19.4 and 7.10.2 nodes, where the target version archived them."""
     key = "cluster.service.slow_master_task_logging_threshold"
     settings = ClusterSettings(persistent={key: "20s"}, transient={"search.remote.x": "1"})
     (finding,) = check_plan(rule_input(settings=settings))
@@ -462,7 +462,7 @@ def test_a_downgrade_needs_a_snapshot_and_no_upgrade_path() -> None:
 
 
 def test_a_cache_of_snapshots_may_fill_its_disk() -> None:
-    """The engine reserves 90 % of it at the start of the node."""
+    """A frozen tier node reserves 90% of its disk for the snapshot cache at startup."""
     full = member(NAMES[2], roles=frozenset({"data_frozen"}), disk_available_bytes=40)
     found = rules_of(check_plan(rule_input(nodes=(*(member(name) for name in NAMES[:2]), full))))
     assert not found & {"disk_watermarks", "disk_room"}
@@ -484,7 +484,7 @@ def test_there_is_no_upgrade_from_a_release_candidate() -> None:
 
 
 def test_elasticsearch_with_x_pack_cannot_go_to_opensearch() -> None:
-    """No OpenSearch node could join, and the first one would be down by then."""
+    """OpenSearch nodes cannot join an X-Pack cluster, which would surface only after the first node had stopped."""
     for installed, blocked in (("true", True), ("false", False)):
         attributes = {"zone": "zone-a", "xpack.installed": installed}
         nodes = tuple(member(name, "7.10.2", engine=EngineKind.ELASTICSEARCH, attributes=attributes) for name in NAMES)
@@ -494,7 +494,7 @@ def test_elasticsearch_with_x_pack_cannot_go_to_opensearch() -> None:
 
 
 def test_transient_watermarks_leave_no_room_for_rollback_data() -> None:
-    """The restart clears them."""
+    """A full-cluster restart clears transient settings."""
     disabled = ClusterSettings(transient={"cluster.routing.allocation.disk.threshold_enabled": "false"})
     shards = (copy(NAMES[0], primary=True, size_bytes=800),)
     expected = list(kept_files_fit(with_downtime(shards=shards)))

@@ -1,4 +1,7 @@
-"""A certain failure blocks, also with --downtime and on a single node. A default installation raises no false alarm."""
+"""Tests that guaranteed failures block an upgrade, even with --downtime or on a single node.
+
+A default installation must not cause false positives.
+"""
 
 from __future__ import annotations
 
@@ -51,7 +54,7 @@ def found(asked: RuleInput) -> list[tuple[str, Severity]]:
 
 
 def default_installation(size: int, **more: object) -> RuleInput:
-    """Return OpenSearch 2.19 with all bundled plugins, and all that they create by themselves."""
+    """Return rule input for OpenSearch 2.19 with all bundled plugins and the objects they create automatically."""
     plugins = tuple(PluginSeen(name, "2.19.4.0") for name in bundled_plugins.PLUGINS)
     names = NAMES[:size]
     indices = [index(name, settings=own, replicas=min(1, size - 1)) for name, own in bundled_plugins.INDICES.items()]

@@ -1,4 +1,4 @@
-"""Problems that a cluster has before the task, and that can defeat an upgrade or an application's next start."""
+"""Tests for preexisting cluster problems that can break an upgrade or an application's next startup."""
 
 from __future__ import annotations
 
@@ -19,7 +19,10 @@ RULES = {"disk_watermarks", "cluster_writable", "shard_limit_room"}
 
 
 def with_disks(*free: int | None, version: str = "2.19.4", **more: object) -> RuleInput:
-    """Return a full-cluster restart of nodes with so many of 1000 bytes free, and without replicas."""
+    """Return rule input for a full-cluster restart without replicas.
+
+    `free` lists the free bytes on each node's 1000-byte disk.
+    """
     nodes = tuple(member(name, version, disk_available_bytes=one) for name, one in zip(NAMES, free, strict=False))
     shards = (copy(NAMES[0], primary=True),)
     return with_downtime(len(free), nodes=nodes, shards=shards, keep_problems=None, snapshot_first=True, **more)
@@ -33,7 +36,7 @@ def with_settings(persistent: dict[str, str], transient: dict[str, str] | None =
     return with_disks(900, settings=ClusterSettings(persistent, transient or {}), **more)
 
 
-# The rule input, the rule that warns, and words of its findings.
+# Each case has the rule input, the rule expected to warn, and text expected in its findings.
 PROBLEMS = {
     "flood stage": (with_disks(40), "disk_watermarks", "flood stage"),
     "flood stage on one of two nodes": (with_disks(40, 900), "disk_watermarks", "flood stage"),

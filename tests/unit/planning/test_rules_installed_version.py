@@ -1,4 +1,4 @@
-"""What the check reports and promises if the installed version is not the running one."""
+"""Tests for checks on hosts whose installed version differs from the running version."""
 
 from __future__ import annotations
 

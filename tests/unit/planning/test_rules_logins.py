@@ -1,4 +1,4 @@
-"""Findings about authentication methods, from the security configuration or the realm settings to the check."""
+"""Tests for findings about the authentication methods in the security configuration or realm settings."""
 
 from __future__ import annotations
 

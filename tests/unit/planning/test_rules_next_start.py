@@ -1,4 +1,7 @@
-"""No node stops that cannot start again. A restart is refused only for what is certain."""
+"""Tests that a node is not stopped if it cannot start again.
+
+A restart is blocked only if the failure is certain.
+"""
 
 from __future__ import annotations
 

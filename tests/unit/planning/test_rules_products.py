@@ -1,4 +1,4 @@
-"""What the check says of Wazuh and Graylog."""
+"""Tests for the Wazuh and Graylog compatibility warnings."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ DATA_NODE = "/usr/share/graylog-datanode/dist/opensearch-2.19.4-linux-x64"
 
 
 def said(running: str, target: str, *indices: str, home: str = "", **more: object) -> list[str]:
-    """Return the warnings about products. Elasticsearch begins with version 6."""
+    """Return the product compatibility warnings. Major versions of 6 and above are treated as Elasticsearch."""
     old, new = (EngineKind.ELASTICSEARCH if int(one[0]) >= 6 else EngineKind.OPENSEARCH for one in (running, target))
     nodes = tuple(member(name, running, engine=old, home=home) for name in NAMES)
     image = replace(NEW, engine=new, version=Version.parse(target))

@@ -1,4 +1,4 @@
-"""Properties of the rules that hold for every cluster."""
+"""Property tests for invariants that the rules must satisfy on any cluster."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from tests.support.planning.generated_inputs import (
 @settings(max_examples=60)
 @given(rule_inputs, st.permutations(CLUSTER.nodes))
 def test_the_rules_keep_their_promises_for_every_cluster(asked: RuleInput, order: list) -> None:
-    """One test for all, because drawing a cluster takes longer than asking the rules."""
+    """Check all invariants in one test, because generating a cluster is slower than running the rules."""
     every_finding_is_complete(asked, order)
     no_node_with_a_last_started_copy_may_stop(asked)
     missing_information_blocks_the_plan(asked)
@@ -40,7 +40,7 @@ def every_finding_is_complete(asked: RuleInput, order: list) -> None:
 
 
 def no_node_with_a_last_started_copy_may_stop(asked: RuleInput) -> None:
-    """Find last copies by a plain definition, without the safety kernel."""
+    """Compare the last-copy rule with a naive implementation that does not use the safety kernel."""
     for node in CLUSTER.nodes:
         held = {one.group for one in asked.seen.shards if one.node == node.name}
         kept = {

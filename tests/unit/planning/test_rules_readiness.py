@@ -1,4 +1,4 @@
-"""What each rule about the new release reports, with the request that fixes it."""
+"""Tests for the findings and remedies of the rules that check compatibility with the target release."""
 
 from __future__ import annotations
 
@@ -181,9 +181,9 @@ def test_files_and_java_matter_only_where_people_change_the_hosts() -> None:
 @pytest.mark.parametrize(
     ("running", "java", "target", "warns"),
     [
-        ("7.5.1", 13, "7.17.29", True),  # it comes with Java 13, and the target with a newer one
-        ("7.17.29", 11, "8.19.21", True),  # this Java must go
-        ("7.17.29", 11, "7.17.30", False),  # this Java stays
+        ("7.5.1", 13, "7.17.29", True),  # bundled Java 13 is replaced by a newer version
+        ("7.17.29", 11, "8.19.21", True),  # Java 11 must be replaced
+        ("7.17.29", 11, "7.17.30", False),  # Java 11 is kept
     ],
 )
 def test_only_another_java_refuses_the_collector_cms(running: str, java: int, target: str, warns: bool) -> None:
@@ -204,7 +204,7 @@ def test_only_another_java_refuses_the_collector_cms(running: str, java: int, ta
     ("every", "replicas", "expected"),
     [
         (timedelta(hours=1), 1, "about 7"),  # 167 in the last week
-        (timedelta(minutes=1), 1, None),  # all in one day: somebody has restored a snapshot
+        (timedelta(minutes=1), 1, None),  # all created on one day, as after a snapshot restore
         (timedelta(days=1), 1, None),  # the next one is not due yet
         (timedelta(hours=1), 0, None),  # an index without replicas is always green
     ],
@@ -311,7 +311,7 @@ def test_known_faults_depend_on_both_releases_and_on_plugins(
         (("3.6.0", "3.8.0"), "3.8.0", "repository-s3", True),
         (("3.8.0",), "3.8.0", "repository-s3", False),
         (("3.8.0",), "3.9.0", "repository-s3", False),
-        (("3.6.0",), "3.8.0", "opensearch-cross-cluster-replication", True),  # each upgrade triggers this one
+        (("3.6.0",), "3.8.0", "opensearch-cross-cluster-replication", True),  # triggered by every upgrade
         (("3.8.0",), "3.8.0", "opensearch-cross-cluster-replication", False),
     ],
 )
@@ -360,7 +360,7 @@ def test_the_data_files_are_complete() -> None:
 
 
 def test_a_renamed_setting_is_gone_later_than_its_new_name_appeared() -> None:
-    """Real nodes of 7.17.29 still have transport.tcp.port."""
+    """Real 7.17.29 nodes still accept transport.tcp.port, although its replacement already exists."""
     es = EngineKind.ELASTICSEARCH
     assert removed_in("transport.tcp.port", es, Version(7, 17, 29)) is None
     assert removed_in("transport.tcp.port", es, Version(8, 0, 0)) is not None
@@ -368,7 +368,7 @@ def test_a_renamed_setting_is_gone_later_than_its_new_name_appeared() -> None:
 
 
 def test_a_setting_that_the_target_drops_is_announced_before_the_first_node() -> None:
-    """OpenSearch 3 archives it with its first master, and refuses every change of settings from then on."""
+    """The first OpenSearch 3 master archives a removed setting and then rejects all settings updates."""
     key = "opendistro.sql.enabled"
     (finding,) = check_plan(rule_input(settings=ClusterSettings(persistent={key: "-1"})))
     assert (finding.rule, finding.severity) == ("no_archived_settings", Severity.WARN)
@@ -400,7 +400,7 @@ def test_the_release_that_a_known_fault_recommends_does_not_have_it_and_blocks_f
 
 @pytest.mark.parametrize(("running", "target", "blocked"), [("2.11.1", "2.13.0", True), ("2.13.0", "2.19.4", False)])
 def test_only_a_target_without_the_codec_of_security_analytics_blocks(running: str, target: str, blocked: bool) -> None:
-    """`CorrelationCodecVersion` of the plugin has another name for its first codec from 2.12 to 2.15."""
+    """In versions 2.12 to 2.15, the plugin's `CorrelationCodecVersion` uses a different name for its first codec."""
     image, nodes = replace(NEW, version=Version.parse(target)), tuple(member(name, running) for name in NAMES)
     found = check_plan(rule_input(nodes=nodes, image=image, indices=(index(".opensearch-sap-correlation-metadata"),)))
     assert [one.severity for one in found if one.rule == "known_faults"] == [Severity.BLOCK] * blocked

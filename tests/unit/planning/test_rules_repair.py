@@ -1,4 +1,4 @@
-"""The rules let Shardlift repair a missing node first, and never stop a healthy one while another is missing."""
+"""Tests that a missing node is repaired first and that no healthy node stops while one is missing."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ FIRST, SECOND, LAST = CLUSTER.nodes
 TWO_HERE = tuple(member(name) for name in NAMES[:2])
 YELLOW = HealthSeen(Health.YELLOW, 2, 1, 0, 0, 1, 0, timed_out=False)
 LEFT = copy(None, primary=False, unassigned_reason="NODE_LEFT")
-# The last node is missing, and with it a replica.
+# The last node is missing, along with the replica that it held.
 ONE_MISSING = rule_input(nodes=TWO_HERE, shards=(copy(NAMES[0], primary=True), LEFT), health=YELLOW)
 FIVE = make_cluster("p" * 32, 5, ("zone-a",))
 
@@ -64,7 +64,7 @@ def test_other_unassigned_copies_block_the_repair(waiting: object) -> None:
 
 
 def test_a_red_cluster_blocks_even_a_repair() -> None:
-    """The missing primary may be on the disk that a repair with `drain` replaces."""
+    """The missing primary may be on the disk that a repair with the `drain` strategy would replace."""
     red = replace(YELLOW, status=Health.RED)
     asked = replace(ONE_MISSING, seen=replace(ONE_MISSING.seen, health=red, shards=(copy(None, primary=True),)))
     assert rules_of(check_plan(asked), BLOCK) == {"cluster_healthy"}
@@ -88,7 +88,7 @@ def test_two_missing_nodes_block_a_new_plan_but_not_their_repair() -> None:
 
 
 def test_a_missing_node_counts_as_a_node_of_the_cluster() -> None:
-    """A cluster of three nodes is not too small because one of them is down."""
+    """A three-node cluster must not be reported as too small just because one node is down."""
     assert not {"data_nodes_minimum", "master_quorum", "copies_fit"} & rules_of(check_plan(ONE_MISSING), BLOCK)
     dedicated = replace(CLUSTER, nodes=(FIRST, SECOND, replace(LAST, roles=("ingest",))))
     assert {"data_nodes_minimum", "master_quorum"} <= rules_of(

@@ -1,4 +1,4 @@
-"""The rule `copies_can_return` blocks a stop after which a replica finds no place, and no other stop."""
+"""Tests that `copies_can_return` blocks a node stop only if a replica could not be allocated afterward."""
 
 from __future__ import annotations
 
@@ -36,7 +36,10 @@ def asked(
     strategy: Strategy = Strategy.IN_PLACE,
     **more: object,
 ) -> RuleInput:
-    """The primary is on A, and its replica on B. `own`: settings of the index. `shared`: those of the cluster."""
+    """Return rule input with the primary on node A and its replica on node B.
+
+    `own` holds the index settings and `shared` the cluster settings.
+    """
     replicas = 2 if more.get("shards") is EVERYWHERE else 1
     base = {"indices": (index(settings=own or {}, replicas=replicas),), "settings": ClusterSettings(shared or {})}
     return rule_input(strategy, **(base | more))

@@ -1,4 +1,4 @@
-"""The allowed hops between versions, and the indices that each version can open."""
+"""Tests for supported upgrade hops and index compatibility between versions."""
 
 from __future__ import annotations
 
@@ -24,13 +24,13 @@ ES, OS = EngineKind.ELASTICSEARCH, EngineKind.OPENSEARCH
         ((ES, "7.10.2"), (ES, "8.19.0"), False),
         ((ES, "8.17.0"), (ES, "9.0.0"), False),
         ((ES, "8.19.0"), (ES, "9.0.0"), False),
-        ((ES, "8.19.5"), (ES, "9.0.8"), True),  # of one day
-        ((ES, "8.18.0"), (ES, "9.0.0"), True),  # the same, though built two days later
+        ((ES, "8.19.5"), (ES, "9.0.8"), True),  # released on the same day
+        ((ES, "8.18.0"), (ES, "9.0.0"), True),  # same, although built two days apart
         ((ES, "9.1.10"), (ES, "9.2.0"), False),
         ((ES, "8.18.8"), (ES, "8.19.0"), False),
-        ((ES, "8.19.18"), (ES, "9.2.8"), False),  # later than 8.19.14, whose day is known
+        ((ES, "8.19.18"), (ES, "9.2.8"), False),  # later than 8.19.14, whose release date is known
         ((ES, "8.19.21"), (ES, "9.5.3"), True),
-        ((ES, "8.19.99"), (ES, "9.9.0"), True),  # newer than all that Shardlift knows
+        ((ES, "8.19.99"), (ES, "9.9.0"), True),  # newer than all known releases
         ((ES, "9.0.0"), (ES, "9.0.0"), True),
         ((ES, "8.18.0"), (ES, "9.1.10"), False),
         ((ES, "8.19.0"), (ES, "9.1.10"), True),
@@ -79,12 +79,12 @@ def test_index_ages(created: tuple[EngineKind, str], target: tuple[EngineKind, s
     ("created", "target", "settings", "opens"),
     [
         ("7.17.28", "9.2.4", {}, False),
-        ("7.17.28", "9.2.4", {"index.blocks.write": "true"}, False),  # a block of 7.x: nobody has checked the shards
-        ("7.17.28", "9.2.4", {"index.verified_read_only": "true"}, False),  # somebody has removed the block
+        ("7.17.28", "9.2.4", {"index.blocks.write": "true"}, False),  # block set on 7.x; shards not verified
+        ("7.17.28", "9.2.4", {"index.verified_read_only": "true"}, False),  # the block was removed
         ("7.17.28", "9.2.4", {"index.blocks.write": "true", "index.verified_read_only": "true"}, True),
         ("7.17.28", "9.2.4", {"index.blocks.read_only": "true", "index.verified_read_only": "true"}, True),
         ("7.17.28", "9.2.4", {"index.blocks.write": "true", "index.store.type": "snapshot"}, True),
-        ("7.17.28", "9.2.4", {"index.verified_before_close": "true"}, False),  # it is open again
+        ("7.17.28", "9.2.4", {"index.verified_before_close": "true"}, False),  # the index was reopened
         ("7.17.28", "8.19.0", {}, True),
         ("6.8.23", "9.2.4", {"index.blocks.write": "true", "index.verified_read_only": "true"}, False),
     ],

@@ -1,4 +1,4 @@
-"""The rules for a change of zones: forced zones, disk space, and awareness after the last node."""
+"""Tests for the zone migration rules: forced zones, disk space, and enabling awareness afterward."""
 
 from __future__ import annotations
 
@@ -49,7 +49,10 @@ def test_the_plan_reads_forced_zones_from_the_node_configuration() -> None:
 
 
 def test_other_zones_get_the_data_of_a_zone_without_nodes() -> None:
-    """zone-a has two nodes, and one is full. While the zone is forced, the other node needs room for its data."""
+    """A vacated zone is no longer forced, so other zones can take its data.
+
+    zone-a has two nodes, one of them nearly full. While the zone is forced, that node needs space for the other's data.
+    """
     full = tuple(
         replace(node, disk_available_bytes=180) if node.name == NAMES[1] else node
         for node in moved({}, None).seen.nodes
@@ -70,7 +73,7 @@ def test_shardlift_turns_on_awareness_only_if_every_copy_has_a_place() -> None:
 
     assert found(1, {0: "zone-c"})[0]
     assert "the engine will spread shard copies across the zones" in found(1, {0: "zone-c"})[1][0]
-    # A zone takes two of four copies at most, and zone-c has only one node.
+    # A zone can hold at most two of the four copies, and zone-c has only one node.
     assert found(3, {0: "zone-c"})[0] is False
     assert found(3, {0: "zone-c"})[1][0].endswith("only 3 of 4 copies of each shard of books can be allocated")
     assert found(1, {0: "zone-b"})[1][0].endswith("data nodes are only in zone-b")
@@ -82,7 +85,7 @@ def test_shardlift_turns_on_awareness_only_if_every_copy_has_a_place() -> None:
 
 def test_a_move_that_leaves_too_few_places_blocks_without_forced_zones_too() -> None:
     assert zone_findings({0: "zone-b"}, None, 2) == [], "a single zone takes all copies"
-    # A zone takes two of four copies at most. The new zone has one node, with room for one copy.
+    # A zone can hold at most two of the four copies. The new zone has one node, so it can hold only one.
     assert zone_findings({0: "zone-c"}, None, 3, "zone-b") == [("zone_ceiling", Severity.BLOCK)]
     assert zone_findings({0: "zone-c"}, None, 1, "zone-b") == []
 
@@ -95,7 +98,7 @@ def test_a_data_node_without_a_zone_warns() -> None:
 
 
 def test_the_rules_know_zones_by_any_attribute() -> None:
-    """The first node is missing in zone-a. The two others are in zone-b, and their disks are nearly full."""
+    """The node in zone-a is missing. The other two nodes are in zone-b, and their disks are nearly full."""
     nodes = tuple(member(name, attributes={"rack_id": "zone-b"}, disk_available_bytes=180) for name in NAMES[1:])
     empty = member("stranger-1-1", attributes={"rack_id": "zone-c"}, disk_total_bytes=9000, disk_available_bytes=9000)
     for forced, rules in (

@@ -1,4 +1,7 @@
-"""The safety kernel agrees with a plain definition, for every small cluster and every set of nodes that stop."""
+"""Exhaustive comparison of the safety kernel with a naive implementation.
+
+The tests cover every small cluster and every set of nodes that can be stopped.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +25,7 @@ def subsets(names: tuple[str, ...]) -> Iterator[frozenset[str]]:
     return map(frozenset, chain.from_iterable(combinations(names, size) for size in range(len(names) + 1)))
 
 
-# Which shards lose their last started copy?
+# Shards that lose their last started copy
 
 ON_A_NODE = (None, CopyState.STARTED, CopyState.RELOCATING, CopyState.INITIALIZING)
 # For each shard, the state of its copy on each of four nodes, and whether one more copy is unassigned.
@@ -30,7 +33,7 @@ PLACEMENTS = tuple(product(product(ON_A_NODE, repeat=4), (False, True)))
 
 
 def every_shard() -> tuple[ShardCopy, ...]:
-    """Each placement as one shard of the same index."""
+    """Return the shard copies of one index that has a shard for every possible placement."""
     copies = []
     for shard, (states, unassigned) in enumerate(PLACEMENTS):
         for name, state in zip(NAMES, states, strict=False):
@@ -42,7 +45,7 @@ def every_shard() -> tuple[ShardCopy, ...]:
 
 
 def lost_by_definition(stopping: frozenset[str]) -> set[Shard]:
-    """Cut the power of these nodes, and look at what is left."""
+    """Return the shards that are left without a started copy if the given nodes stop."""
     lost = set()
     for shard, (states, _) in enumerate(PLACEMENTS):
         table = {name: state for name, state in zip(NAMES, states, strict=False) if state is not None}
@@ -79,13 +82,13 @@ def test_the_dry_run_gives_the_same_answer(stopping: frozenset[str]) -> None:
     assert last == last_copies(copies, stopping)
 
 
-# Can the remaining nodes still elect a master?
+# Master election by the remaining nodes
 
 
 def elects_by_definition(
     nodes: tuple[NodeSeen, ...], config: frozenset[str], excluded: frozenset[str], stopping: frozenset[str]
 ) -> bool:
-    """Let each running node stand for election, and count who votes for it."""
+    """Return whether any running node can win a master election, by counting the votes for each candidate."""
     running = [node for node in nodes if node.name not in stopping]
     for candidate in running:
         may_win = "master" in candidate.roles and "voting_only" not in candidate.roles
@@ -96,7 +99,7 @@ def elects_by_definition(
 
 
 def clusters(size: int) -> Iterator[tuple[tuple[NodeSeen, ...], frozenset[str]]]:
-    """Every mix of roles, with every voting configuration; one voter may have left the cluster."""
+    """Yield every combination of node roles and voting configuration. One voter may have left the cluster."""
     names = NAMES[:size]
     for roles in combinations_with_replacement((DATA, MASTER, ONLY_VOTES), size):
         nodes = tuple(member(name, roles=own) for name, own in zip(names, roles, strict=True))
@@ -123,7 +126,7 @@ def test_an_unknown_voting_configuration_cannot_elect() -> None:
 
 @pytest.mark.parametrize("minimum", [None, "-1", "1", "2", "3", "4"])
 def test_elasticsearch_6_needs_its_minimum_of_masters(minimum: str | None) -> None:
-    """Without a minimum, it needs a majority."""
+    """If `minimum_master_nodes` is not set, a majority is required."""
     for size in range(1, 6):
         names = NAMES[:size]
         nodes = [member(name, "6.8.23", engine=EngineKind.ELASTICSEARCH) for name in names]
@@ -136,7 +139,7 @@ def test_elasticsearch_6_needs_its_minimum_of_masters(minimum: str | None) -> No
 
 @pytest.mark.parametrize("size", range(5, 9))
 def test_the_allowed_number_of_masters_leaves_a_majority(size: int) -> None:
-    """The engine may give the votes to any of them."""
+    """Try every voting configuration, because the engine may choose any master-eligible nodes as voters."""
     names = tuple(f"node-{at}-1" for at in range(size))
     asked = rule_input(nodes=tuple(map(member, names)), cluster=rule_input().cluster, settings=ClusterSettings())
     most = masters_at_once(asked, expected_masters(asked) & frozenset(names))

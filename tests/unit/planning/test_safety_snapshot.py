@@ -1,4 +1,7 @@
-"""Which shard failures a safety snapshot may have. The reasons are shortened from those of real nodes."""
+"""Tests for the shard failures that a safety snapshot tolerates.
+
+The failure reasons are shortened messages from real nodes.
+"""
 
 from __future__ import annotations
 

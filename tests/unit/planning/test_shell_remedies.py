@@ -1,4 +1,4 @@
-"""A command that an error prints runs in a shell as it stands. Afterwards the same call works."""
+"""Tests that shell commands in error messages run unmodified and fix the error."""
 
 from __future__ import annotations
 
@@ -39,7 +39,10 @@ def printed_by(call: Callable[[], object]) -> str:
 
 
 def run(line: str, folder: Path, typed: str = "\n") -> str:
-    """Without a terminal, openssl reads a password from its input."""
+    """Run a command in bash and return its output.
+
+    The command has no controlling terminal, so that openssl reads passwords from standard input.
+    """
     options = {"cwd": folder, "input": typed, "text": True, "timeout": 60, "start_new_session": True}
     return subprocess.run(["/bin/bash", "-ec", line], stdout=subprocess.PIPE, check=True, **options).stdout
 

@@ -1,4 +1,4 @@
-"""The plan adds a temporary master while dedicated masters change zones, if the engine allows it."""
+"""Tests that the plan adds a temporary master while dedicated masters change zones, if the engine allows it."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ DATA, MASTER, BOTH = frozenset({"data"}), frozenset({"cluster_manager"}), frozen
 
 
 def moving(strategy: Strategy = Strategy.DRAIN, *, masters: int = 3, to: str = D, **more: object) -> RuleInput:
-    """Return three data nodes and so many dedicated masters that all move to another zone."""
+    """Return rule input for moving three data nodes and the given number of dedicated masters to another zone."""
     cluster = make_cluster("p" * 32, 3, (A,), masters=(A,) * masters)
     nodes = tuple(
         member(node.name, roles=DATA if node.instance_type is InstanceType.ESS else MASTER) for node in cluster.nodes
@@ -38,7 +38,7 @@ def moving(strategy: Strategy = Strategy.DRAIN, *, masters: int = 3, to: str = D
 
 
 def on_elasticsearch_6(asked: RuleInput, least: str | None) -> RuleInput:
-    """Return the same cluster with Elasticsearch 6, where so many masters must be there."""
+    """Return the same rule input for Elasticsearch 6, with the given `minimum_master_nodes` setting."""
     nodes = tuple(
         replace(
             node,
@@ -59,7 +59,7 @@ def on_elasticsearch_6(asked: RuleInput, least: str | None) -> RuleInput:
 def test_elasticsearch_6_gets_one_only_if_its_minimum_stays_a_majority(
     masters: int, least: str | None, *, added: bool
 ) -> None:
-    """Three masters need two votes. With a fourth one, two halves could each elect a master."""
+    """With `minimum_master_nodes` set to 2, a fourth master would allow a split brain."""
     asked = on_elasticsearch_6(moving(masters=masters), least)
     plan, _, findings = plan_and_forecast(asked)
     assert plan is not None, findings

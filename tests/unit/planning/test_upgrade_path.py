@@ -1,4 +1,4 @@
-"""The planner finds the shortest upgrade path from one release to another."""
+"""Tests that the planner finds the shortest upgrade path between two releases."""
 
 from __future__ import annotations
 
@@ -35,13 +35,13 @@ def shipped(reference: str) -> Image:
 @pytest.mark.parametrize(
     ("start", "target", "via", "way"),
     [
-        # In one hop, if the engine allows it, and to exactly the requested image.
+        # A single hop to exactly the requested image, if the engine allows it.
         ("opensearch:2.19.4", "opensearch:3.4.0", [], ["opensearch:3.4.0"]),
         ("opensearch:2.19.4", "opensearch:2.19.5", [], ["opensearch:2.19.5"]),
-        # Over the newest patch of each minor version.
+        # Intermediate hops use the newest patch release of a minor version.
         ("opensearch:1.3.20", "opensearch:3.4.0", [], ["opensearch:2.19.6", "opensearch:3.4.0"]),
         ("elasticsearch:7.10.2", "elasticsearch:8.19.0", [], ["elasticsearch:7.17.29", "elasticsearch:8.19.0"]),
-        # With the fewest hops: not over both 7.10 and 1.3, although these hops are allowed.
+        # The path has the fewest hops: it does not use both 7.10 and 1.3, although that is allowed.
         (
             "elasticsearch:6.8.23",
             "opensearch:3.4.0",
@@ -59,7 +59,7 @@ def shipped(reference: str) -> Image:
         ("opensearch:2.19.4", "elasticsearch:8.19.0", [], []),
         ("elasticsearch:7.17.29", "opensearch:3.4.0", [], []),
         ("opensearch:1.3.20", "opensearch:3.4.0", ["elasticsearch:7.10.2"], []),
-        # To an image of the same version. The rules decide whether there is anything to do.
+        # The target has the same version. The rules decide whether there is anything to do.
         ("opensearch:2.19.4", "opensearch:2.19.4", [], ["opensearch:2.19.4"]),
     ],
 )
@@ -115,7 +115,10 @@ catalogues = st.lists(releases, max_size=12, unique=True).map(
 
 
 def hops(start: Release, goal: Image, images: tuple[Image, ...]) -> int | None:
-    """Return the least number of hops. Other than the planner, this grows the set of reachable versions."""
+    """Return the minimum number of hops, or None if the target is unreachable.
+
+    Unlike the planner, this repeatedly expands the set of reachable versions.
+    """
     reached = {start}
     for count in range(1, len(images) + 2):
         if any(_can(one, goal) for one in reached):
@@ -156,7 +159,7 @@ def test_after_the_rebuilds_every_hop_can_open_every_index(
     seen = [index(name, created_by=engine, created_on=version) for name, (engine, version) in made.items()]
     for hop in plan_hops(start, way, seen):
         for name, (engine, version) in made.items():
-            # The hop names exactly the indices that are too old.
+            # The hop lists exactly the indices that are too old.
             opens = oldest_index(hop.image.engine, engine, version, hop.image.version) is None
             assert opens is (name not in hop.rebuild)
         made |= dict.fromkeys(hop.rebuild, (hop.engine, hop.version))

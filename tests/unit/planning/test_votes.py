@@ -1,4 +1,4 @@
-"""The rules let several masters stop together only if the others can elect a new master."""
+"""Tests that several masters can stop together only if the remaining nodes can elect a master."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ ES = EngineKind.ELASTICSEARCH
 
 
 def cluster_of(*roles: frozenset[str], zones: Sequence[str] = ZONES, elected: int = 0, **more: object) -> RuleInput:
-    """Return nodes with these roles, spread over the zones, without shards."""
+    """Return rule input for an empty cluster whose nodes have the given roles and are spread across the zones."""
     cluster = make_cluster("p" * 32, len(roles), tuple(zones))
     nodes = tuple(
         member(node.name, roles=own, attributes={"zone": node.zone})
@@ -68,7 +68,7 @@ def at_once(asked: RuleInput) -> int:
     ("masters", "most"), [(1, 1), (2, 1), (3, 1), (4, 1), (5, 2), (6, 2), (7, 3), (8, 3), (9, 4), (40, 10)]
 )
 def test_how_many_masters_may_stop_together(masters: int, most: int) -> None:
-    """At least three stay, and a majority. An engine accepts ten voting exclusions at most."""
+    """A majority and at least three masters must remain. The engine accepts at most ten voting exclusions."""
     asked = cluster_of(*[PLAIN] * masters)
     assert at_once(asked) == most
     nodes = asked.cluster.nodes
@@ -109,7 +109,7 @@ def test_three_nodes_that_can_become_master_must_stay(full: int, only_vote: int,
 
 
 def test_the_only_possible_master_may_not_stop() -> None:
-    """The two others are a majority, but neither of them can become master."""
+    """The other two nodes form a majority, but both are voting-only."""
     full, only_votes = frozenset({"master", "data"}), frozenset({"master", "voting_only", "data"})
     asked = cluster_of(full, only_votes, only_votes, batch_size=1)
     first, second, _ = asked.cluster.nodes
@@ -135,11 +135,11 @@ IDS = [f"id-lab-1-ess-esn-{at}-1" for at in range(1, 7)]
 @pytest.mark.parametrize(
     ("config", "allowed"),
     [
-        ({0, 1, 2, 3, 4}, True),  # three of five voters stay
+        ({0, 1, 2, 3, 4}, True),  # three of five voters remain
         ({1, 2, 3, 4, 5}, True),
         ({0, 1, 2}, False),
         ({0, 2, 3}, True),
-        ({2, 3, 4}, True),  # neither of the two votes
+        ({2, 3, 4}, True),  # neither stopping node is a voter
         ({0, 1, 2, 3}, False),
     ],
 )
@@ -213,7 +213,7 @@ voters_only = st.just(frozenset({"cluster_manager", "voting_only"}))
 
 @st.composite
 def clusters(draw: st.DrawFn) -> RuleInput:
-    """Draw nodes with the same or with any roles, in up to three zones. One of them is the master."""
+    """Generate a cluster with identical or random node roles in up to three zones, and pick its elected master."""
     alike = st.integers(3, 12).map(lambda count: [PLAIN] * count)
     roles = draw(st.one_of(alike, st.lists(st.one_of(kinds, kinds, kinds, voters_only), min_size=3, max_size=12)))
     zones = ZONES[: draw(st.integers(1, 3))]
@@ -244,7 +244,7 @@ def can_lead(node: NodeSeen) -> bool:
 
 @given(clusters())
 def test_the_other_nodes_can_elect_a_master_for_every_batch_of_a_plan(asked: RuleInput) -> None:
-    """The test counts the votes in the plainest way, for all voters that the engine may choose."""
+    """Count the votes naively, assuming the worst voting configuration that the engine could choose."""
     batches = make_batches(asked)
     votes = {node.name for node in asked.seen.nodes if "cluster_manager" in node.roles}
     lead = {node.name for node in asked.seen.nodes if can_lead(node)}
@@ -262,7 +262,7 @@ def test_the_other_nodes_can_elect_a_master_for_every_batch_of_a_plan(asked: Rul
 
 @given(clusters(), st.data())
 def test_a_batch_never_stops_a_majority_of_the_voters(asked: RuleInput, data: st.DataObject) -> None:
-    """The voting configuration can be any, and other nodes may be away."""
+    """The quorum must hold for any voting configuration, even if other nodes are down."""
     names = [node.name for node in asked.seen.nodes]
     batch = data.draw(st.one_of(st.sampled_from(make_batches(asked)), st.lists(st.sampled_from(asked.cluster.nodes))))
     node: Node = data.draw(st.sampled_from(batch or asked.cluster.nodes))
@@ -295,7 +295,7 @@ def seen_as(asked: RuleInput, node: Node) -> NodeSeen:
 
 
 def test_the_drawn_clusters_have_batches_of_two_masters() -> None:
-    """Without them, the properties above would prove nothing."""
+    """The property tests above would pass vacuously if no generated batch contained two masters."""
     found: list[Cluster] = []
 
     @settings(max_examples=100, database=None)

@@ -1,4 +1,4 @@
-"""Which attribute of a node is its zone."""
+"""Tests for detecting which node attribute holds the zone."""
 
 from __future__ import annotations
 
@@ -21,8 +21,8 @@ FORCED_AZ = {AWARE_OF: "rack,az", AWARENESS + "force.az.values": "a"}
         ({AWARE_OF: "rack,zone"}, {"rack": "r", "zone": "z"}, "", "zone"),
         ({AWARE_OF: "rack,az"}, {"rack": "r", "az": "a"}, "", "rack"),
         (FORCED_AZ, {"rack": "r", "az": "a"}, "", "az"),
-        (FORCED_AZ, {"rack": "r", "az": "a"}, "r", "rack"),  # an older release adopted it
-        ({AWARE_OF: "rack"}, {"rack": "r", "zone": "z"}, "z", "zone"),  # awareness came after the adoption
+        (FORCED_AZ, {"rack": "r", "az": "a"}, "r", "rack"),  # adopted by an older release
+        ({AWARE_OF: "rack"}, {"rack": "r", "zone": "z"}, "z", "zone"),  # awareness enabled after adoption
         ({AWARE_OF: "rack"}, {"rack": "a", "disk": "a"}, "a", "rack"),
         ({}, {"rack": "r"}, "", "rack"),
         ({}, {"rack": "r", "temp": "hot"}, "", "rack"),

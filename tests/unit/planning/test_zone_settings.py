@@ -1,4 +1,7 @@
-"""A change of zones also changes the list of forced zones, and turns on zone awareness when nodes spread over zones."""
+"""Tests for the cluster settings that a zone migration changes.
+
+A migration updates the forced zones, and enables zone awareness if it spreads the nodes across zones.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +34,7 @@ def migrate(lab: Lab, source: str = C, target: str = D) -> MigrateRequest:
 
 
 class Move:
-    """A change of zones without its sub-steps: the nodes are in their new zones at once."""
+    """A zone migration that skips the sub-steps and places the nodes in their new zones immediately."""
 
     def __init__(self, lab: Lab, plan: Plan, log: UndoLog) -> None:
         self.lab, self.plan, self.log = lab, plan, log
@@ -55,7 +58,7 @@ class Move:
             self.lab.world.nodes[node.name].zone = node.to_zone or ""
 
     async def end(self) -> str:
-        """Set what stays, restore the rest, and return what the task reports."""
+        """Apply the permanent settings, revert the temporary ones, and return the task's notes."""
         return "; ".join((*await end_zones(self.log, self.engine, self.plan), *await self.log.restore()))
 
 
@@ -90,7 +93,7 @@ async def test_a_check_predicts_the_list_and_changes_nothing(lab: Lab) -> None:
 async def test_the_old_zone_leaves_the_list_first_and_the_new_zone_joins_it_last(
     lab: Lab, move: tuple[str, str], lists: tuple[str, str, str]
 ) -> None:
-    """The result is the same if the process crashes at each change, before or after the cluster makes it."""
+    """The result must be the same if the process crashes before or after any settings update."""
     aware(lab, lists[0])
     mover, met = await Move.of(lab, *move), set[object]()
 
@@ -162,7 +165,7 @@ async def test_shardlift_makes_no_new_list_if_someone_removed_it(lab: Lab) -> No
     ("target", "theirs"),
     [
         (D, None),  # all nodes stay in one zone
-        (SPREAD, "rack"),  # someone chose another attribute in the meantime
+        (SPREAD, "rack"),  # another client set a different attribute in the meantime
     ],
 )
 async def test_awareness_stays_as_it_is(lab: Lab, target: str, theirs: str | None) -> None:
@@ -199,7 +202,7 @@ async def test_awareness_is_on_after_crashes_too(lab: Lab) -> None:
 
 
 def room(copies: int, nodes: Sequence[str], forced: Sequence[str]) -> int:
-    """Return how many copies of a shard have a place on data nodes in these zones, as the engine counts."""
+    """Return how many copies of a shard the engine can allocate to data nodes in the given zones."""
     most = -(-copies // len({*nodes, *forced}))
     return sum(min(count, most) for count in Counter(nodes).values())
 
@@ -209,7 +212,7 @@ ZONES = st.sampled_from([A, B, C, D])
 
 @given(st.lists(ZONES, min_size=1, max_size=9), st.data(), st.integers(1, 6))
 def test_the_list_never_costs_a_copy_its_place(zones: list[str], data: st.DataObject, copies: int) -> None:
-    """At each moment, copies have as many places as without forced zones. One node may be away."""
+    """Forced zones must not prevent any allocation at any point of a migration, even with one node down."""
     made = make_cluster("p" * 32, len(zones), (A,)).nodes
     where = dict(zip((node.name for node in made), zones, strict=True))
     forced = tuple(data.draw(st.lists(st.sampled_from(sorted({*zones})), unique=True, min_size=1)))

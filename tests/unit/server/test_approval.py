@@ -1,4 +1,7 @@
-"""Approval is the point of no return. Without a snapshot, the start warns and the web UI asks again."""
+"""Tests for canary approval, which cannot be undone.
+
+Without a snapshot, starting the upgrade returns a warning and the web UI asks for confirmation.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +22,7 @@ pytestmark = pytest.mark.asyncio(loop_scope="session")
 
 
 async def reach_canary(world: World) -> tuple[str, list[str]]:
-    """Return the task's ID and the warnings of its start."""
+    """Run an upgrade until the canary awaits approval, and return the task ID and the snapshot warnings."""
     body = {"image": NEW, "policy": {"canary": True}}
     started = (await world.call("POST", f"/api/v1/clusters/{world.cluster.id}/upgrade", body=body)).json()
     service, task = world.service, await world.service.task(started["task_id"])

@@ -1,4 +1,7 @@
-"""Bodies that Python reads as JSON although JSON cannot hold them: each gets a 400 that names the field."""
+"""Tests for values that Python's JSON parser accepts but JSON cannot represent.
+
+Each one must get a 400 response that identifies the field.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Waiting clients share one limit, cost little, and lose access with their key."""
+"""Tests for event streams and long polls: their shared limit, their query cost, and key revocation."""
 
 from __future__ import annotations
 
@@ -115,7 +115,7 @@ async def test_a_change_costs_the_same_with_many_waiting_clients(fast_home: Path
         event.listen(engine, "before_cursor_execute", lambda *event: statements.append(event[2]))
 
         async def cost(clients: list[Client]) -> int:
-            """Return the number of queries until all clients know about a change."""
+            """Return the number of database queries needed to notify all clients of one change."""
             for client in clients:
                 await client.until("task")
             await api.lab.clock.sleep(events.HEARTBEAT_S / 3)

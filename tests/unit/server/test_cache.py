@@ -1,4 +1,4 @@
-"""A cache keeps the latest values, up to its limit."""
+"""Tests for the size-limited LRU cache."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the CSS API says of a cluster that somebody else has created, and does with it."""
+"""Tests for adopted clusters in the CSS API."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ __all__ = ["start"]
 
 
 class Hurried(SystemClock):
-    """Its seconds pass only when a test says so."""
+    """A clock whose elapsed time advances only when a test sets `now_s`."""
 
     now_s = 0.0
 
@@ -140,7 +140,7 @@ async def test_an_upgrade_is_not_planned_with_a_snapshot_that_cannot_begin(world
 
 
 async def test_the_snapshots_of_others_leave_room_for_ours(world: World, nodes: FakeCluster) -> None:
-    """Lifecycle policies keep one for each mounted index. Nobody reads their details for a new one."""
+    """Lifecycle policies keep a snapshot per mounted index. Creating a snapshot must not read their details."""
     nodes.repositories = {"s3": [{"snapshot": f"ilm-{at}", "state": "SUCCESS", "indices": []} for at in range(500)]}
     (await world.call("POST", world.path("/index_snapshot"), body={"name": "before"})).raise_for_status()
     assert not [path for path in nodes.asked if "ilm-" in path]

@@ -1,4 +1,4 @@
-"""The upgrade calls of CSS, over the real service and simulated clusters."""
+"""Tests for the CSS upgrade endpoints, using the real service and simulated clusters."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ UPGRADE = "/inst-type/all/image/upgrade"
 
 
 def asked(world: World, **changes: Any) -> dict[str, Any]:
-    """Return the body of an upgrade. `...` leaves a field out."""
+    """Return the body of an upgrade request. Pass `...` as a value to omit that field."""
     body = {
         "target_image_id": world.target.id,
         "upgrade_type": "cross",
@@ -41,7 +41,7 @@ async def details(world: World, **query: object) -> list[dict[str, Any]]:
     return (await world.call("GET", world.path("/upgrade/detail"), query)).json()["detailList"]
 
 
-# clusters
+# Clusters
 
 
 async def test_an_idle_cluster_is_the_same_alone_and_in_the_list(world: World) -> None:
@@ -56,7 +56,7 @@ async def test_an_idle_cluster_is_the_same_alone_and_in_the_list(world: World) -
 
 
 async def test_a_name_in_place_of_an_id_is_not_found(world: World) -> None:
-    """Clients then look for the name in the list."""
+    """After a 404, clients fall back to searching the cluster list for the name."""
     path = f"/v1.0/{world.mine.project_id}/clusters/{world.cluster.name}"
     assert_error(await world.call("GET", path, token=True), 404, "CSS.0016")
 
@@ -68,7 +68,7 @@ async def test_a_key_cannot_use_clusters_of_other_projects(world: World) -> None
         assert_error(await world.call(method, path, body=asked(world)), 403, "CSS.0015")
 
 
-# details
+# Upgrade details
 
 
 async def test_details_are_paged_by_item_newest_first(world: World) -> None:
@@ -102,7 +102,7 @@ async def test_action_mode_selects_the_kind(world: World) -> None:
     assert_error(await world.call("GET", world.path("/upgrade/detail"), {"action_mode": "OTHER"}), 400, "CSS.0001")
 
 
-# images
+# Images
 
 
 async def test_css_lists_images_by_upgrade_type(world: World) -> None:
@@ -119,7 +119,7 @@ async def test_css_lists_images_by_upgrade_type(world: World) -> None:
     assert_error(await world.call("GET", world.path("/target/sideways/images")), 400, "CSS.0001")
 
 
-# upgrade
+# Upgrade
 
 
 async def test_the_task_runs_before_the_upgrade_call_answers(world: World) -> None:
@@ -193,7 +193,7 @@ async def test_each_task_has_the_fields_that_the_document_requires(world: World)
     assert shown.keys() - required == {"imageInfo"}, "a change of zones has none"
 
 
-# retry and abort
+# Retry and abort
 
 
 async def retry(world: World, task_id: str, query: dict[str, str] | None = None, **more: Any) -> Any:
@@ -241,7 +241,7 @@ async def test_a_retry_needs_a_task_of_this_cluster(world: World) -> None:
         assert_error(await retry(world, task_id, {"retry_mode": "abort"}), 400, "CSS.0082")
 
 
-# every answer
+# All responses
 
 
 async def test_every_answer_has_its_own_request_id(world: World) -> None:
@@ -268,7 +268,7 @@ async def test_only_the_log_has_the_traceback_of_a_bug(world: World, monkeypatch
     def crash(*_: object) -> None:
         raise ZeroDivisionError("the inside of things")
 
-    monkeypatch.setattr(world.service, "upgrade", crash)  # no request is known that crashes the real one
+    monkeypatch.setattr(world.service, "upgrade", crash)  # no known request crashes the real method
     with structlog.testing.capture_logs() as lines:
         answer = await world.call("POST", world.path(UPGRADE), body=asked(world))
     assert_error(answer, 500, "CSS.0005")

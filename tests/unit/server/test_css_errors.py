@@ -1,4 +1,4 @@
-"""Each error has its CSS code."""
+"""Tests for mapping errors to CSS error codes and HTTP responses."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Zone changes, replacements and restarts through the CSS API: each documented error, and repeated calls."""
+"""Tests for zone migrations, replacements and restarts in the CSS API, including errors and repeated requests."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ MIGRATE = "/inst-type/ess/azmigrate"
 
 
 def asked(**changes: Any) -> dict[str, Any]:
-    """Return the body of a zone change. `...` leaves a field out."""
+    """Return the body of a zone migration request. Pass `...` as a value to omit that field."""
     body = {"source_az": "az-a", "target_az": "az-c", "migrate_type": "az_migrate", "agency": "css_agency"}
     return {key: value for key, value in (body | {"indices_backup_check": False} | changes).items() if value is not ...}
 

@@ -1,4 +1,4 @@
-"""Tasks and clusters in the documents of the CSS API, field by field."""
+"""Field-by-field tests of how tasks and clusters are serialized in CSS API responses."""
 
 from __future__ import annotations
 
@@ -102,19 +102,19 @@ def test_sub_steps_are_13_in_order_and_unset_times_are_empty() -> None:
 
 def test_the_node_shown() -> None:
     fresh = make_task(CLUSTER, IMAGE, done=-1)
-    assert fresh.shown_node == NODES[0]  # before the first begins: the first planned
+    assert fresh.shown_node == NODES[0]  # not started yet: the first planned node
     assert make_task(CLUSTER, IMAGE, done=13).shown_node == NODES[1]
     between = with_step(make_task(CLUSTER, IMAGE, done=13), NODES[1], 0, status=StepStatus.WAITING, begin=None)
     assert between.shown_node == NODES[1]
     assert ended(make_task(CLUSTER, IMAGE, done=DONE), TaskStatus.SUCCESS).shown_node == NODES[2]
     assert make_task(CLUSTER, IMAGE, done=DONE).shown_node == NODES[2]
     aborted = ended(between, TaskStatus.PARTIAL_FAILED)
-    assert aborted.shown_node == NODES[0]  # stopped between two: the last completed
+    assert aborted.shown_node == NODES[0]  # stopped between nodes: the last completed node
     assert detail(replace(aborted, fail_message="someone aborted it"))["failMessage"] == "someone aborted it"
 
 
 def waiting(task: Task) -> Task:
-    """Return the task before its running sub-step has begun, while it waits for a window."""
+    """Return the task as it was before its current sub-step started, waiting for a maintenance window."""
     row = next((row for row in task.steps if row.status is StepStatus.RUNNING), task.steps[0])
     task = with_step(task, row.node, row.order, status=StepStatus.WAITING, begin=None, attempts=0)
     return replace(task, between_nodes=Wait(WaitKind.OTHER, "Sunday"), at_rest=True)

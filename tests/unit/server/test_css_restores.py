@@ -1,4 +1,4 @@
-"""Restores through both APIs and the page: into other clusters, their errors, and their audit records."""
+"""Tests for snapshot restores through both APIs and the web UI: target clusters, errors and audit records."""
 
 from __future__ import annotations
 

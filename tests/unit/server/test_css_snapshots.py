@@ -1,4 +1,4 @@
-"""Snapshots through the CSS API and the native one: each documented error, and the policy of automatic snapshots."""
+"""Tests for snapshots in the CSS and native APIs, including errors and the automatic snapshot policy."""
 
 from __future__ import annotations
 

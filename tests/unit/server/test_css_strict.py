@@ -1,4 +1,4 @@
-"""The rules of the service that the strict emulator needs no running task for."""
+"""Tests for the CSS restrictions that the strict emulator enforces without a running task."""
 
 from __future__ import annotations
 

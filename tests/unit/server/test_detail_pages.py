@@ -1,4 +1,4 @@
-"""Polls of UpgradeDetail: every answer shows what the database has, and only its own project gets it."""
+"""Tests that cached UpgradeDetail responses match the database and are served only to their own project."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ VIRTUAL_TIME = True
 
 
 async def uncached(service: Service, cluster_id: str, kind: TaskKind, start: int, limit: int) -> bytes:
-    """Return the page made from whole tasks, without a cache."""
+    """Render a page of upgrade details from fully loaded tasks, bypassing the cache."""
     page = await service.tasks(cluster_id, kind=kind, start=start, limit=limit)
     details = [UpgradeDetailInfo.of(task, service.backend.image(task.image_id)) for task in page.items]
     shown = UpgradeDetailPage(total_size=page.total, detail_list=details)
@@ -36,7 +36,7 @@ async def uncached(service: Service, cluster_id: str, kind: TaskKind, start: int
 
 
 class Writers:
-    """Does what journals, runners and people do, in an order that no executor would choose."""
+    """A source of random journal, runner and operator writes, in orders that a real executor would not use."""
 
     def __init__(self, lab: Lab, database: Database, journal: Journal, chance: random.Random) -> None:
         self._lab, self._store, self._journal, self._chance = lab, Store(database), journal, chance
@@ -119,7 +119,7 @@ PAGES = [
 
 
 class CountedStore(Store):
-    """Counts the tasks that were read."""
+    """A store that counts how many tasks it loads."""
 
     read = 0
 
@@ -130,7 +130,7 @@ class CountedStore(Store):
 
 @pytest.mark.parametrize("seed", range(2))
 async def test_a_cached_page_equals_an_uncached_one(fast_home: Path, seed: int) -> None:
-    """This process and another one write between the polls."""
+    """The cache must stay correct when both this process and another one write between polls."""
     chance = random.Random(seed)
     async with open_lab(fast_home, nodes=4) as lab, another_process(lab) as other:
         lease = await lab.service.leases.claim(lab.cluster.id)
@@ -146,7 +146,7 @@ async def test_a_cached_page_equals_an_uncached_one(fast_home: Path, seed: int) 
                 expected = await uncached(lab.service, lab.cluster.id, kind, start, limit)
                 assert await pages.page("p" * 32, lab.cluster.id, kind, start, limit) == expected
                 shown += len(json.loads(expected)["detailList"])
-        assert 0 < counted.read < shown  # each write changes one task, and the cache has the others
+        assert 0 < counted.read < shown  # each write changes one task; the rest come from the cache
 
 
 async def test_another_project_does_not_get_a_cached_page(lab: Lab) -> None:
@@ -186,7 +186,7 @@ async def test_a_cached_answer_still_needs_a_correct_signature(fast_home: Path) 
 
 async def test_a_poll_notices_changes_of_another_process(fast_home: Path) -> None:
     async with polled(fast_home) as made, another_process(made.lab) as other:
-        made.cluster_id = made.lab.cluster.id  # of the lab's project, not mine
+        made.cluster_id = made.lab.cluster.id  # belongs to the lab's project, not the caller's
         assert (await made.poll()).status_code == 403
         async with other.write() as connection:
             await connection.exec_driver_sql("UPDATE cluster SET project_id = ?", (made.mine.project_id,))

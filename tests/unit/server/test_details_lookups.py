@@ -1,4 +1,4 @@
-"""Every query of a poll uses an index, so it is fast with many tasks."""
+"""Tests that every polling query uses an index, so that it stays fast with many tasks."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ async def test_no_query_of_a_poll_reads_a_whole_table(tmp_path: Path) -> None:
         )
         assert await store.revisions("project", "cluster", TaskKind.UPGRADING, 1, 10) is None
         assert len(await store.known_tasks([task.id, "b"])) == 1
-        await store.request(task.id, paused=True)  # so the next reading asks for changed sub-steps
+        await store.request(task.id, paused=True)  # forces the next read to query changed sub-steps
         assert list(await store.newest_tasks([cluster.id, "b"])) == [cluster.id]
     assert len(sent) == 7
     with sqlite3.connect(path) as connection:

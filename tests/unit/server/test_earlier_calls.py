@@ -1,4 +1,7 @@
-"""Calls that only earlier releases accepted still work. The emulator refuses those that CSS refuses, too."""
+"""Backward compatibility tests for requests that earlier releases accepted.
+
+The emulator still rejects the requests that CSS rejects.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +29,7 @@ PATCH = "opensearch:2.19.5"
 
 @contextmanager
 def emulated(world: World) -> Iterator[None]:
-    """Let the API be as strict as the emulator."""
+    """Temporarily make the API validate requests as strictly as the emulator."""
     world.api.app.state.emulation = object()
     try:
         yield
@@ -149,7 +152,7 @@ async def test_the_check_of_a_busy_cluster_has_ok_and_findings(world: World) -> 
         found = assert_error(answer, 409, "CSS.0011")
         assert found["ok"] is False
         assert [(one["rule"], one["severity"]) for one in found["findings"]] == [("cluster_free", "block")]
-        error = error_of(found)  # as the command line prints it
+        error = error_of(found)  # as the CLI prints it
         assert (error.exit_code, error.as_dict()["ok"], error.as_dict()["findings"]) == (5, False, found["findings"])
 
 
@@ -226,7 +229,7 @@ def test_the_fixture_knows_the_earlier_names_of_settings() -> None:
 
 
 class RealCluster:
-    """A server with one cluster of real nodes. It keeps the methods of all requests."""
+    """A stub server that reports one cluster with real nodes and records the HTTP method of each request."""
 
     name = "a server"
 

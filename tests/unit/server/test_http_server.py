@@ -1,4 +1,4 @@
-"""The HTTP server limits the size of headers."""
+"""Tests for the HTTP server's header size limits."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def url() -> Iterator[str]:
 
 
 def answer(url: str, sent: bytes) -> bytes:
-    """Return the complete answer."""
+    """Send raw bytes to the server and return everything it sends until the connection closes."""
     parts = urlsplit(url)
     with socket.create_connection((parts.hostname, parts.port), timeout=_PATIENCE_S) as connection:
         try:

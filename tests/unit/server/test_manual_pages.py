@@ -1,4 +1,4 @@
-"""The manual in the web UI."""
+"""Tests for the manual pages in the web UI."""
 
 from __future__ import annotations
 

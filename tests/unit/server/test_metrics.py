@@ -1,4 +1,4 @@
-"""Metrics for Prometheus. tests/long/alerts lets each alert rule fire."""
+"""Tests for the Prometheus metrics. See tests/long/alerts for tests that trigger each alert rule."""
 
 from __future__ import annotations
 

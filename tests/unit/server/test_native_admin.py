@@ -1,4 +1,4 @@
-"""Calls of the native API that change projects, keys, images and clusters, and who may use them."""
+"""Tests for the native API endpoints that manage projects, keys, images and clusters, and their permissions."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ SMALL = {"name": "books", "image": "opensearch:2.19.4", "driver": "sim", "simula
 
 
 async def ask(api: ApiClient, who: Credentials | None, method: str, path: str, body: object = None) -> httpx.Response:
-    """Call as this key; None is the owner of the home."""
+    """Send a request with the given key, or as the owner of the state directory if the key is None."""
     content = b"" if body is None else json.dumps(body).encode()
     if who is not None:
         return await api.call(who, method, f"/api/v1{path}", body=content)
@@ -53,7 +53,7 @@ async def ask(api: ApiClient, who: Credentials | None, method: str, path: str, b
 
 
 async def create_keys(api: ApiClient) -> tuple[Credentials, Credentials]:
-    """Return the key of the administrator that the first start creates, and that of a tenant."""
+    """Create and return the initial administrator key and a tenant key."""
     made: list[Credentials] = []
     await api.service.keys.create_first_project("default", made.append)
     return made[0], await api.service.create_project("tenant")
@@ -205,7 +205,7 @@ async def test_the_profile_gets_the_new_secrets_of_its_key(fast_home: Path) -> N
 
 
 async def test_the_error_names_a_file_that_the_server_may_not_read(fast_home: Path, monkeypatch) -> None:
-    """Root may read every file, so the test refuses instead of the system."""
+    """Simulate the permission error, because root can read any file."""
 
     def refuse(*_: object) -> None:
         raise PermissionError(13, "Permission denied", "/private/engine.zip")
@@ -234,7 +234,7 @@ async def test_the_owner_of_the_home_may_name_programs_and_files(fast_home: Path
         assert refused.json()["field"] == "headers"
         assert (await ask(api, None, "DELETE", "/clusters/books/hook")).json()["traffic_hook"] is None
         assert_error(await ask(api, None, "DELETE", "/clusters/nowhere/hook"), 404, "CSS.0016")
-        # As from `?project=$PROJECT` in a script without that variable: it must not mean all projects.
+        # An empty value, such as from `?project=$PROJECT` with the variable unset, must not mean all projects.
         assert_error(await ask(api, None, "DELETE", "/clusters/books?project="), 404, "CSS.0016")
 
         archive = await asyncio.to_thread(make_archive, fast_home / "opensearch-2.19.9.zip", "2.19.9")
@@ -260,9 +260,10 @@ async def test_the_owner_of_the_home_may_name_programs_and_files(fast_home: Path
 async def test_the_first_key_of_an_older_home_becomes_an_administrator(
     fast_home: Path, name: str, administrators: list[tuple[str]]
 ) -> None:
-    """Later keys of the same project may be those of tenants, so they do not.
+    """The migration must not promote keys that may belong to tenants.
 
-    Nor does the key of a tenant whose project someone created before the home's first start.
+    These are later keys of the default project, and the key of a tenant project that was created before the first
+    server start.
     """
     engine = create_engine(f"sqlite:///{fast_home / 'shardlift.db'}")
     await asyncio.to_thread(schema.upgrade, engine, "0008")

@@ -1,4 +1,4 @@
-"""Clusters and tasks in the native API, over the real service and simulated clusters."""
+"""Tests for clusters and tasks in the native API, using the real service and simulated clusters."""
 
 from __future__ import annotations
 
@@ -27,14 +27,14 @@ def clusters(world: World, rest: str = "") -> str:
 
 
 async def journal_of(world: World) -> Journal:
-    """Return the journal with which an executor writes."""
+    """Claim the cluster lease and return a journal for writing task progress, as an executor would."""
     lease = await world.service.leases.claim(world.cluster.id)
     assert lease is not None
     return Journal(world.service.store.database, lease)
 
 
 async def half_done(world: World) -> tuple[Task, datetime]:
-    """Return a task whose first node took 13 minutes, and when the second one began."""
+    """Return a task whose first node took 13 minutes, and the start time of its second node."""
     task, journal = await world.upgrade(), await journal_of(world)
     first, second, _ = task.total
     now = datetime.now(UTC)
@@ -50,7 +50,7 @@ async def half_done(world: World) -> tuple[Task, datetime]:
     return task, now
 
 
-# clusters
+# Clusters
 
 
 async def test_a_cluster_shows_what_its_nodes_report(world: World) -> None:
@@ -77,7 +77,7 @@ async def test_the_api_lists_images_and_targets(world: World) -> None:
     assert_error(await world.call("GET", clusters(world, "/targets"), {"upgrade_type": "up"}), 400, "CSS.0001")
 
 
-# upgrades
+# Upgrades
 
 
 async def test_check_plan_and_task_agree(world: World) -> None:
@@ -135,7 +135,7 @@ async def test_a_refused_upgrade_has_its_findings_as_data(world: World) -> None:
     assert_error(await world.call("POST", clusters(world, "/upgrade"), body=IMAGE), 409, "CSS.0011")
 
 
-# tasks
+# Tasks
 
 
 async def test_a_task_shows_evidence_and_progress(world: World) -> None:

@@ -1,4 +1,4 @@
-"""The documentation page: it works without a network, and describes every parameter and field."""
+"""Tests that the API documentation page works offline and describes every parameter and field."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def open_files() -> int:
 
 
 async def test_clients_that_read_slowly_open_no_files(api: ApiClient) -> None:
-    """The page needs no key, so strangers could use up the descriptors that the database and the upgrades need."""
+    """Anonymous clients of the docs page must not exhaust the file descriptors that the database and upgrades need."""
     before = open_files()
     counts = []
 
@@ -67,7 +67,7 @@ async def test_clients_that_read_slowly_open_no_files(api: ApiClient) -> None:
     scope = {"type": "http", "method": "GET", "path": "/docs/assets/swagger-ui-bundle.js", "headers": []}
     await api.app({**scope, "raw_path": b"", "query_string": b"", "root_path": ""}, receive, send)
     assert len(counts) > 2
-    assert max(counts) <= before  # others may close theirs meanwhile
+    assert max(counts) <= before  # unrelated files may be closed in the meantime
 
 
 async def test_the_page_works_without_inline_content(api: ApiClient) -> None:
@@ -123,7 +123,7 @@ async def test_the_page_can_read_the_document(document: dict[str, Any]) -> None:
 
 async def test_the_calls_that_the_guide_names_exist(document: dict[str, Any]) -> None:
     pages = (Path(__file__).parents[3] / "docs").glob("*.md")
-    text = "".join(page.read_text("utf-8") for page in pages if page.name != "emulator.md")  # it has more calls
+    text = "".join(page.read_text("utf-8") for page in pages if page.name != "emulator.md")  # has extra endpoints
     text = re.sub(r'\bapi "?(?=clusters/|tasks/)', "/api/v1/", text).replace("/emulated/", "/{cluster}/")
     named = set(re.findall(r"/api/v1(?:/[\w${}.-]+)*", text)) - {"/api/v1", "/api/v1/$1"}
     assert len(named) > 8

@@ -1,4 +1,4 @@
-"""Upgrade paths in the native API."""
+"""Tests for upgrade paths in the native API."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The page leads to the right next step, says who has done what, and shows that it works."""
+"""Tests for guidance in the web UI: suggested next steps, attribution of actions, and progress indicators."""
 
 from __future__ import annotations
 

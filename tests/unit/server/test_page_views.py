@@ -1,4 +1,4 @@
-"""What the page says and draws in states that a browser test cannot bring about quickly."""
+"""Tests for web UI text and charts in states that are slow to reproduce in a browser test."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A rejection as the native API, the page and CSS clients see it."""
+"""Tests for how a canary rejection appears in the native API, the web UI and the CSS API."""
 
 from __future__ import annotations
 

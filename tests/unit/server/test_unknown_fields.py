@@ -1,4 +1,7 @@
-"""Upgrade requests report the fields that they ignore, and reject a misplaced or misspelled safeguard or target."""
+"""Tests for unknown fields in upgrade requests.
+
+Ignored fields are listed in the response. A misplaced or misspelled safety option or target is rejected.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Every upgrade option, through every entry point: it reaches the rules or the stored job, or the caller is told."""
+"""Tests that no entry point silently ignores an upgrade option.
+
+Each option must reach the rules or the stored job, or else be rejected or reported as ignored.
+"""
 
 from __future__ import annotations
 
@@ -32,9 +35,10 @@ _NUMBERS = count()
 
 @dataclass(frozen=True)
 class Option:
-    """How each interface spells an option; None if it does not offer it.
+    """The syntax of an upgrade option in each interface, or None where it is not supported.
 
-    `in_check` tests what the rules received. `only_starts`: it has no meaning for a check.
+    `in_check`: tests whether the rules received the option.
+    `only_starts`: the option applies only to starting an upgrade, not to a check.
     """
 
     words: tuple[str, ...] | None
@@ -97,7 +101,11 @@ async def test_each_field_of_the_request_is_an_option_here() -> None:
 
 @dataclass
 class Caller:
-    """Each method sends one option, and returns whether it was refused or reported as ignored. None: not offered."""
+    """A client that sends a single upgrade option through each interface.
+
+    Each method returns whether the option was rejected or reported as ignored, or None if the interface does not
+    support it.
+    """
 
     world: World
     url: str
@@ -153,7 +161,7 @@ async def send_as_owner(world: World, method: str, path: str, body: bytes | None
 
 @dataclass
 class _Application:
-    """Lets a command in another thread call the API."""
+    """An adapter that lets a CLI command in another thread call the API."""
 
     world: World
     loop: asyncio.AbstractEventLoop
@@ -166,7 +174,7 @@ class _Application:
         return self.send("POST", path, body)
 
 
-# The method, its arguments, and whether it starts an upgrade.
+# Each entry has the sender method, its arguments, and whether it starts an upgrade.
 ENTRY_POINTS: dict[str, tuple[Any, ...]] = {
     "check": (Caller.send_cli, ("check", "C"), False),
     "check URL": (Caller.send_cli, ("check", "URL"), False),
@@ -186,7 +194,7 @@ ENTRY_POINTS: dict[str, tuple[Any, ...]] = {
 
 @pytest.fixture
 def checked(monkeypatch: pytest.MonkeyPatch) -> list[tuple[Intent, RuleInput]]:
-    """Record what reaches the rules. No response shows all of it."""
+    """Record the inputs that the rules receive, because no response exposes all of them."""
     records, build = [], check.build_rule_input
 
     async def record(*arguments: Any) -> RuleInput:
@@ -225,7 +233,10 @@ async def test_no_option_is_silently_ignored(entry_point: str, world: World, url
 
 
 def has_arrived(name: str, option: Option, checked: list, jobs: tuple, world: World) -> bool:
-    """A job runs long after its check, so what it stores counts too."""
+    """Return whether the option reached the rules or, if a job was created, the stored job.
+
+    A job runs long after its check, so it must store the option.
+    """
     if not jobs:
         return any(option.in_check(*one) for one in checked)
     (job,) = jobs

@@ -1,4 +1,4 @@
-"""Who may use the page, and from where. Also what each state of a task says."""
+"""Tests for the web UI: sign-in, access control, allowed hosts, forms and error pages."""
 
 from __future__ import annotations
 
@@ -229,7 +229,7 @@ async def test_a_wrong_choice_is_one_sentence_and_not_a_traceback(world: World) 
 
 
 async def test_an_error_page_leads_back_to_this_server(world: World) -> None:
-    """Browsers skip the tab, and then `//` begins the name of another server."""
+    """Browsers strip tab characters from URLs and treat a leading `//` as the start of a host name."""
     async with visitor(world) as client:
         for path in ("//example.invalid/fix?x=1", "/%09/example.invalid/fix?x=1"):
             answer = await client.get(f"{BASE}{path}")
