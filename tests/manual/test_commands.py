@@ -1,4 +1,7 @@
-"""Each shell block of the manual runs as written, or says that it needs a real site. CONTRIBUTING.md has the rules."""
+"""Tests that each shell block in the manual runs as written, unless it is marked as needing a real site.
+
+See CONTRIBUTING.md for the rules.
+"""
 
 from __future__ import annotations
 
@@ -24,13 +27,13 @@ _BOOKS = "shardlift cluster create books --driver sim --image opensearch:2.19.4 
 
 
 def blocks(page: Path) -> list[str]:
-    """Return the shell blocks that need no real site."""
+    """Return a page's shell blocks, except those marked as needing a real site."""
     found = re.findall(r"^```sh\n(.*?)^```", page.read_text("utf-8"), re.DOTALL | re.MULTILINE)
     return [block for block in found if not block.startswith(MARK)]
 
 
 def script(page: Path) -> str:
-    """Return the blocks of a page as one script, without the targets of `make`."""
+    """Combine a page's shell blocks into one script, skipping `make` commands."""
     text = "".join(block for block in blocks(page) if not block.startswith("make "))
     text = re.sub(r"^(.*?) +# exit code (\d+)$", r"code=0; \1 || code=$?; test $code = \2", text, flags=re.MULTILINE)
     if text.startswith("shardlift serve\n"):
@@ -41,12 +44,12 @@ def script(page: Path) -> str:
 
 
 def run(text: str, folder: Path, home: Path) -> tuple[int, str]:
-    """Return exit code and output of a script. Everything that it has started ends with it."""
+    """Run a script and return its exit code and output. Any processes that it leaves running are killed."""
     environment = {name: value for name, value in os.environ.items() if not name.startswith("SHARDLIFT_")} | {
         "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
         "SHARDLIFT_HOME": str(home),
         "SHARDLIFT_PORT": "0",
-        "SHARDLIFT_CLUSTER_LEASE_S": "60",  # a busy machine stops processes for seconds
+        "SHARDLIFT_CLUSTER_LEASE_S": "60",  # a busy machine can stall processes for seconds
         "BROWSER": "true",
     }
     output = folder / "output"
@@ -105,7 +108,7 @@ def test_ci_itself_runs_the_targets_of_make() -> None:
 
 
 def test_no_block_escapes_by_another_language() -> None:
-    """Other tests run the Python. The rest is configuration, and no command."""
+    """Other tests run the Python blocks. The other non-shell languages are for configuration, not commands."""
     for page in PAGES:
         languages = re.findall(r"^ *```(.*)\n(?s:.*?)^ *```$", page.read_text("utf-8"), re.MULTILINE)
         assert set(languages) <= {"sh", "yaml", "hcl", "text", *["python"] * (page.name in {"css.md", "emulator.md"})}

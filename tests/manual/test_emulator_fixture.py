@@ -1,4 +1,4 @@
-"""The fixture `css_emulator` needs no conftest.py. No test depends on earlier ones, although they share a server."""
+"""Tests that the `css_emulator` fixture works without a conftest.py, and isolates tests that share its server."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def test_a_further_zone(zone_d, css_emulator):
 
 
 def test_the_examples_of_the_manual_pass_and_each_test_has_its_own_settings_and_audit_log(tmp_path: Path) -> None:
-    """One run of pytest has both files, because its start takes most of the time. That of the manual comes first."""
+    """Both files share one pytest run, because startup takes most of the time. The manual's examples run first."""
     blocks = re.findall(r"```python\n(.*?)```", PAGE.read_text(), re.DOTALL)
     (tmp_path / "test_first.py").write_text("\n\n".join(block for block in blocks if "def test_" in block))
     (tmp_path / "test_order.py").write_text(TESTS)

@@ -1,6 +1,6 @@
-"""The examples of the page "Scripting" upgrade a simulated cluster without a server.
+"""Tests that the examples on the "Scripting" page upgrade a simulated cluster without a server.
 
-`tests/long/hosts/test_automation.py` runs them on real hosts, with the comparison and with systemd.
+`tests/long/hosts/test_automation.py` runs them on real hosts, including the comparison and systemd.
 """
 
 from __future__ import annotations

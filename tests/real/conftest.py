@@ -15,5 +15,5 @@ _LONGEST = Path(__file__).parent / "test_rollback.py"
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Begin with the rollback of a real node. It mostly waits for that, and other tests run meanwhile."""
+    """Run the slow rollback test first. It mostly waits for its node, so other tests can run in parallel."""
     items.sort(key=lambda item: item.path != _LONGEST)

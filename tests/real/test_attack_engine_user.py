@@ -1,4 +1,4 @@
-"""An engine's user attacks Shardlift, which runs as root: with links, FIFOs and hard links in its own folders."""
+"""Tests that the engine user cannot exploit Shardlift's root access with symlinks, FIFOs or hard links."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ pytestmark = pytest.mark.needs("root")
 
 KEY = "task-1"
 _HANGS_S = 60
-"""A step takes a fraction of a second. It may take this long on a busy machine before it counts as blocked."""
+"""Seconds before a step counts as blocked. Steps take under a second, but a busy machine can be much slower."""
 
 Step = Callable[[FakeHost], Awaitable[object]]
 STEPS: dict[str, Step] = {
@@ -42,7 +42,7 @@ STEPS: dict[str, Step] = {
 
 @asynccontextmanager
 async def attacked() -> AsyncIterator[tuple[FakeHost, Outside, int]]:
-    """Yield a host with one node, the files outside of it, and the user id of its engine."""
+    """Yield a host with one node, the protected files outside that node, and the engine's user ID."""
     with open_home() as home, outside(home / "outside") as out:
         host = FakeHost(home)
         await host.create()
@@ -53,14 +53,14 @@ async def attacked() -> AsyncIterator[tuple[FakeHost, Outside, int]]:
 
 
 async def clean(host: FakeHost) -> None:
-    """Delete the node, even if its user has blocked that with a false lock."""
+    """Delete the node, even if the engine user has planted a fake lock to prevent that."""
     if (host.root / "data").exists():
         (host.root / "data").rename(host.root / "data.bad")
     await host.driver.delete(host.node)
 
 
 async def done(host: FakeHost, name: str) -> str:
-    """Run the step. Return its answer or its ShardliftError."""
+    """Run a driver step, and return its result or its ShardliftError as text."""
     work = asyncio.ensure_future(STEPS[name](host))
     ended, _ = await asyncio.wait([work], timeout=_HANGS_S)
     if not ended:
@@ -74,7 +74,7 @@ async def done(host: FakeHost, name: str) -> str:
 
 
 def copies(host: FakeHost) -> list[str]:
-    """Files of the node with a copy of the secret. A planted hard link is the secret itself, so it does not count."""
+    """Return the node's files that contain a copy of the secret. Planted hard links to the secret are ignored."""
     return [
         str(path.relative_to(host.root))
         for path in host.root.rglob("*")
@@ -102,7 +102,7 @@ async def test_no_trap_harms_anything_outside_the_node(names: tuple[str, ...], k
 
 
 async def test_a_daemon_that_locks_the_engines_own_file_is_not_stopped() -> None:
-    """The file is the engine's lock in every way, but the process is not of its user."""
+    """The lock file is indistinguishable from the engine's, but the process belongs to a different user."""
     async with attacked() as (host, _, uid):
         lock = host.root / "data" / "node.lock"
         lock.touch()
@@ -114,7 +114,7 @@ async def test_a_daemon_that_locks_the_engines_own_file_is_not_stopped() -> None
 
 
 async def test_folders_nested_without_end_are_deleted_or_an_error_with_a_remedy() -> None:
-    """Only Python 3.13 and later can delete them."""
+    """Only Python 3.13 and later can delete such deeply nested directories."""
     async with attacked() as (host, _, _):
         deep = os.open(host.root / "data", os.O_RDONLY)
         for _ in range(3000):
@@ -131,7 +131,7 @@ async def test_folders_nested_without_end_are_deleted_or_an_error_with_a_remedy(
 
 
 async def test_a_configuration_without_end_is_an_error_with_a_remedy() -> None:
-    """Otherwise Shardlift would run out of memory."""
+    """Without a size limit, the configuration backup would run out of memory."""
     async with attacked() as (host, _, _):
         with (host.root / "config" / "huge").open("wb") as huge:
             huge.truncate(2**40)
@@ -139,7 +139,7 @@ async def test_a_configuration_without_end_is_an_error_with_a_remedy() -> None:
 
 
 async def test_no_file_is_written_behind_a_link() -> None:
-    """A link can replace a folder after the backup. Root would then write through the link."""
+    """A symlink can replace a directory after the backup, and root must not write through it."""
     async with attacked() as (host, out, uid):
         await host.driver.backup(host.node, key=KEY)
         plant(host.root, "config/certs", "link to a folder", out, uid)
@@ -150,5 +150,5 @@ async def test_no_file_is_written_behind_a_link() -> None:
 
 
 def test_folders_are_removed_without_following_links() -> None:
-    """All removals of an engine's folders rely on this promise of the standard library."""
+    """Every removal of an engine directory relies on this standard library guarantee."""
     assert shutil.rmtree.avoids_symlink_attacks

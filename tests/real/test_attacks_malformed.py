@@ -1,4 +1,4 @@
-"""A real server answers malformed requests to every call, and still completes its upgrade."""
+"""Tests that a real server handles malformed requests to every endpoint, and still completes a running upgrade."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ RAW: dict[str, bytes] = {
 def live(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Live]:
     home = tmp_path_factory.mktemp("malformed")
     limits = {"SHARDLIFT_KEY_RATE_PER_S": "0", "SHARDLIFT_REFUSED_RATE_PER_S": "0"}
-    with socket.socket() as closed:  # a proxy that refuses, so that no call reaches a real Maven repository
+    with socket.socket() as closed:  # a closed proxy port keeps requests from reaching a real Maven repository
         closed.bind(("127.0.0.1", 0))
         proxy = {"https_proxy": f"http://127.0.0.1:{closed.getsockname()[1]}", "no_proxy": ""}
         with upgrading(Path(home), descriptors=1024, speed=30, **limits, **proxy) as ready:
@@ -74,9 +74,9 @@ def live(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Live]:
 
 
 def operations() -> list[tuple[str, str, dict[str, Any]]]:
-    """Return (method, path, schema of the body) of every documented call except event streams.
+    """Return (method, path, body schema) for every documented operation except event streams.
 
-    The calls that delete the cluster come last, so that the others find it.
+    Operations that delete the cluster come last, so that it still exists for the others.
     """
     calls = [
         (method.upper(), path, operation.get("requestBody", {}).get("content", {}).get("application/json", {}))
@@ -88,7 +88,7 @@ def operations() -> list[tuple[str, str, dict[str, Any]]]:
 
 
 def url(live: Live, path: str) -> str:
-    """Return the path with existing ids, but never those of the upgrade that must succeed."""
+    """Fill in a path template with existing IDs, but never those of the upgrade that must succeed."""
     known = {
         "project_id": live.project_id,
         "cluster_id": live.idle_id,
@@ -102,7 +102,7 @@ def url(live: Live, path: str) -> str:
 
 
 def spoiled(schema: dict[str, Any], values: Iterator[tuple[str, bytes]]) -> Iterator[tuple[str, bytes]]:
-    """Yield (name, body) with one value that JSON or the database does not have, for each field."""
+    """Yield a (name, body) pair for each field, set to a value that JSON or the database cannot represent."""
     yield next(values)
     for kind in schema.get("anyOf", ()):
         yield from spoiled(kind, values)
@@ -127,7 +127,7 @@ def example(schema: dict[str, Any]) -> object:
 
 
 def test_no_answer_is_500(live: Live) -> None:
-    """One parser reads the bodies of each API, so each call gets one wrong body, and these two get all."""
+    """Each API has one body parser, so only the two upgrade endpoints get every malformed body. Others get one each."""
     faults: list[str] = []
     bodies, values, queries = (itertools.cycle(one) for one in (BODIES.items(), VALUES.items(), QUERIES))
     with live.client(ANSWER_TIMEOUT_S) as client:
@@ -145,7 +145,10 @@ def test_no_answer_is_500(live: Live) -> None:
 
 
 def wait_until_idle(client: httpx.Client, cluster_id: str) -> None:
-    """Some requests are valid, and restart the cluster. While it elects a master, 502 is the correct response."""
+    """Wait until the cluster has no running task.
+
+    Some generated requests are valid and restart the cluster, and 502 is the correct response during a master election.
+    """
     deadline_s = time.monotonic() + TASK_TIMEOUT_S
     while busy_with := client.get(f"/api/v1/clusters/{cluster_id}").json().get("busy_with"):
         assert time.monotonic() < deadline_s, busy_with
@@ -153,7 +156,7 @@ def wait_until_idle(client: httpx.Client, cluster_id: str) -> None:
 
 
 def send(client: httpx.Client, attack: str, request: httpx.Request) -> list[str]:
-    """Return what went wrong. A closed connection is an answer too."""
+    """Send a request, and return any timeout or server error as a list. A closed connection is acceptable."""
     try:
         answer = client.send(request)
     except httpx.TimeoutException:
@@ -180,9 +183,9 @@ def test_the_server_refuses_wrong_http(live: Live, what: str) -> None:
 
 
 def test_the_upgrade_succeeds(live: Live) -> None:
-    """This is the last test of the module, after all attacks."""
+    """Must be the last test in the module, so that it runs after all attacks."""
     with live.client(ANSWER_TIMEOUT_S) as client:
-        end_s = time.monotonic() + TASK_TIMEOUT_S  # alone on its worker, this test meets the upgrade at its beginning
+        end_s = time.monotonic() + TASK_TIMEOUT_S  # if run alone, this test waits for the whole upgrade
         while time.monotonic() < end_s:
             task = client.get(f"/api/v1/tasks/{live.task_id}").json()
             if task["status"] != "RUNNING":

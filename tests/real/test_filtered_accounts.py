@@ -1,4 +1,4 @@
-"""`reindex` deletes no index that its account cannot read completely. One node runs the real security plugin."""
+"""Test that `reindex` never deletes an index that its account cannot fully read, using the real security plugin."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ plugins.security.system_indices.indices: [{PROTECTED}, {PROTECTED_EMPTY}]
 
 
 async def create_old_indices(destination: Path) -> None:
-    """Leave a data directory with indices that the target cannot open."""
+    """Create a data directory with indices that are too old for the target version."""
     async with real_cluster(CREATED_ON, count=1) as old, httpx.AsyncClient(base_url=old.nodes[0].url) as client:
         shape = {"settings": {"number_of_shards": 2, "number_of_replicas": 0}}
         mappings = {"properties": {"notes": {"type": "nested"}}}
@@ -57,7 +57,7 @@ async def create_old_indices(destination: Path) -> None:
 
 @dataclass
 class Site:
-    """The cluster, and a state directory. `root` uses the admin certificate, which no filter restricts."""
+    """A secured cluster and a state directory. `root` uses the admin certificate, which bypasses all filters."""
 
     cluster: SecuredCluster
     home: Path
@@ -80,7 +80,7 @@ class Site:
         self.root.put("/_template/copies", json={"index_patterns": ["rebuilt-*"], **body}).raise_for_status()
 
     def reindex(self) -> tuple[int, str, str]:
-        """Return the exit code, the output and the errors."""
+        """Run `shardlift reindex`, and return its exit code, stdout and stderr."""
         output, errors = self.home / "output", self.home / "errors"
         output.unlink(missing_ok=True)
         errors.unlink(missing_ok=True)
@@ -89,7 +89,7 @@ class Site:
         return code, output.read_text(), errors.read_text()
 
     def assert_intact(self, *copies: str) -> None:
-        """Each index has exactly its documents and accepts writes, and there are no other copies."""
+        """Assert that each index is unchanged and writable, and that only the given copies exist."""
         for index in self.indices:
             self.root.put(f"/{index}/_doc/probe", json={}).raise_for_status()
             self.root.delete(f"/{index}/_doc/probe?refresh=true").raise_for_status()
@@ -124,7 +124,7 @@ def test_only_an_unfiltered_account_rebuilds_an_index(tmp_path: Path) -> None:
             root.put(f"{SECURITY}/internalusers/{ACCOUNT[0]}", json=user).raise_for_status()
             site.adopt(ACCOUNT)
             site.grant_role(FILTERS["document-level security"])
-            assert_refused(site, f"cannot rebuild {PROTECTED_EMPTY}")  # it hides nothing, so only the rebuild notices
+            assert_refused(site, f"cannot rebuild {PROTECTED_EMPTY}")  # it is empty, so only the rebuild notices
             root.delete(f"/{PROTECTED_EMPTY}").raise_for_status()
             site.indices.remove(PROTECTED_EMPTY)
             for name, restriction in FILTERS.items():
@@ -133,7 +133,7 @@ def test_only_an_unfiltered_account_rebuilds_an_index(tmp_path: Path) -> None:
             site.grant_role(FILTERS["field masking"], hidden=True)
             assert_refused(site, "cannot read the definitions of its roles extra")
 
-            site.grant_role(FILTERS["field masking"], "orders-*")  # no obstacle for the other indices
+            site.grant_role(FILTERS["field masking"], "orders-*")  # does not affect the other indices
             site.put_template({"mappings": {"_source": {"excludes": ["author"]}}})
             assert_refused(site, "filters _source")
 

@@ -1,4 +1,4 @@
-"""The commands `home copy`, `backup` and `restore`: nothing gets lost, and wrong uses change nothing."""
+"""Tests that `home copy`, `backup` and `restore` lose no data, and change nothing when misused."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def url(monkeypatch: pytest.MonkeyPatch) -> str:
 
 @pytest.fixture
 def used(books: Shardlift, monkeypatch: pytest.MonkeyPatch) -> Shardlift:
-    """A home with a bit of everything: an ended and a paused task, keys, an agency, a snapshot and its settings."""
+    """A state directory with a finished and a paused task, keys, an agency, a snapshot and snapshot settings."""
     monkeypatch.delenv(URL, raising=False)
     for command in (
         "upgrade books --to opensearch:3.4.0 --watch",
@@ -60,7 +60,7 @@ def task_of(shardlift: Shardlift, cluster: str) -> str:
 
 
 def everything(shardlift: Shardlift) -> dict[str, Any]:
-    """Return all that a person can see."""
+    """Return the JSON output of the commands that show the stored state, keyed by command."""
     looks = ("cluster show books", "cluster show films", "snapshot list books", "key list", "agency list", "audit list")
     tasks = (f"task show {task_of(shardlift, name)}" for name in ("books", "films"))
     seen = {look: shardlift(*look.split(), "--json") for look in (*looks, *tasks, "audit verify")}
@@ -69,7 +69,7 @@ def everything(shardlift: Shardlift) -> dict[str, Any]:
 
 
 def signed_answer(shardlift: Shardlift) -> int:
-    """Return the status of a signed request to the application of the home."""
+    """Send a signed API request against the current state directory, and return the status code."""
     who = shardlift("credentials", "--json")[1]
 
     async def ask() -> int:
@@ -149,7 +149,7 @@ def test_a_row_that_differs_stops_the_copy(books: Shardlift, url: str, monkeypat
     assert books("cluster", "show", "books")[0] == 0
 
 
-# ---- wrong uses ------------------------------------------------------------------------------------------------------
+# Invalid usage
 
 
 @pytest.mark.parametrize("to", ["postgresql", "sqlite"])
@@ -189,7 +189,7 @@ def test_no_copy_while_a_server_runs(books: Shardlift, url: str, fast_home: Path
 
 
 def test_no_copy_while_a_command_uses_the_home(books: Shardlift, url: str, fast_home: Path) -> None:
-    """It might run a task, and would continue with the old database."""
+    """Another command might be running a task, and would continue to use the old database."""
     with closing(sqlite3.connect(fast_home / "shardlift.db")) as other:
         other.execute("SELECT * FROM project").fetchall()
         code, _, err = books("home", "copy", "--to", "postgresql")
@@ -226,7 +226,7 @@ def test_restore_replaces_no_home(books: Shardlift, fast_home: Path) -> None:
 
 
 def test_restore_brings_back_a_lost_database(books: Shardlift, tmp_path: Path, fast_home: Path) -> None:
-    """The other files of the home stay. SQLite must not add the log of the lost database to the new one."""
+    """Other files in the state directory remain, and SQLite must not apply the old WAL to the restored database."""
     before = books("cluster", "show", "books", "--json")
     assert books("backup", str(tmp_path / "b.tar"))[0] == 0
     database, log = fast_home / "shardlift.db", fast_home / "shardlift.db-wal"
@@ -256,7 +256,7 @@ def test_restore_needs_the_right_master_key(books: Shardlift, tmp_path: Path, mo
 
 
 def _changed(name: str, **more: Any) -> Callable[[Path, Path], None]:
-    """Return a function that copies a backup, and adds this member."""
+    """Return a function that copies a backup archive and appends the given tar member."""
 
     def change(good: Path, bad: Path) -> None:
         bad.write_bytes(good.read_bytes())

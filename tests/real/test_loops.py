@@ -1,4 +1,4 @@
-"""Errors and frozen processes do not end the work on PostgreSQL."""
+"""Tests that background work on PostgreSQL survives errors and frozen processes."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ async def test_work_begins_again_after_an_error_that_nobody_expected(fast_home: 
                 other.execute("ALTER TABLE task RENAME TO away")
                 async with working(service):
                     failed = "background work failed, restarting"
-                    while not any(one["event"] == failed for one in logs):  # noqa: ASYNC110  (the log reports no entry)
+                    while not any(one["event"] == failed for one in logs):  # noqa: ASYNC110  (no event to await)
                         await asyncio.sleep(0.1)
                     other.execute("ALTER TABLE away RENAME TO task")
                     ended = await until_ended(service, await upgrade_many(service, 1, speed=1000))
@@ -45,7 +45,7 @@ async def test_each_process_exports_to_its_own_file_whoever_sends_the_messages(f
         first = Settings(home=fast_home, database_url=url, notify_url="http://127.0.0.1:1/")
         second = Settings(home=tmp_path, database_url=url, audit_file=str(file))
         async with open_home_service(first) as one, working(one):
-            await asyncio.sleep(1)  # it sends the messages
+            await asyncio.sleep(1)  # let this process become the notification sender
             async with open_home_service(second) as other, working(other):
                 await one.audit.record(Act("css", actor="me", project_id="mine", action="upgrade"), ACCEPTED)
                 async with asyncio.timeout(20):
@@ -54,7 +54,7 @@ async def test_each_process_exports_to_its_own_file_whoever_sends_the_messages(f
 
 
 async def test_a_process_that_waits_for_its_turn_lets_vacuum_work() -> None:
-    """A statement that waits would hold a snapshot, so PostgreSQL would keep all rows that changed since."""
+    """A blocked statement would hold a snapshot, so PostgreSQL could not vacuum rows that changed after it."""
 
     async def wait(database: Database) -> None:
         async with database.only_one("site"):
@@ -75,7 +75,7 @@ async def test_a_process_that_waits_for_its_turn_lets_vacuum_work() -> None:
 
 
 async def test_a_process_that_freezes_between_two_rows_counts_as_idle() -> None:
-    """Otherwise PostgreSQL never ends its transaction, and nobody can take its clusters over."""
+    """A frozen process must appear idle, or PostgreSQL never ends its transaction and no worker can take over."""
     states = []
 
     def rows(other: psycopg.Connection) -> Iterator[tuple[str]]:
@@ -95,7 +95,7 @@ async def test_a_process_that_freezes_between_two_rows_counts_as_idle() -> None:
 
 
 def test_the_work_on_a_first_real_cluster_imports_no_slow_library(tmp_path: Path) -> None:
-    """On a busy machine, these imports took 4 s. Meanwhile, no lease was renewed."""
+    """These imports can take 4 s on a busy machine, which would delay lease renewals."""
     code = """
 import sys
 from pathlib import Path
@@ -117,7 +117,7 @@ print(*{name.partition(".")[0] for name in set(sys.modules) - before})
 
 
 async def test_a_slow_reader_keeps_its_transaction() -> None:
-    """On a busy machine, the rows of 200 tasks took longer than a writer may be idle."""
+    """On a busy machine, reading 200 tasks can take longer than the idle timeout for write transactions."""
     with running() as server:
         async with open_database(server.create()) as database, database.read() as connection:
             await connection.exec_driver_sql("SELECT 1")

@@ -1,4 +1,4 @@
-"""Processes that share a PostgreSQL database hear of each other, and take turns."""
+"""Tests of change notifications and exclusive locks between processes that share a PostgreSQL database."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ async def test_the_work_of_a_site_ends_with_its_connection() -> None:
 
 
 async def _quiet(database: Database) -> int:
-    """Return the mark once the database hears of the others."""
+    """Wait until the database is listening for change notifications, and return its change marker."""
     for _ in range(1000):
         await asyncio.sleep(0.01)
         if (mark := database.mark()) == database.mark():

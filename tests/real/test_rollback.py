@@ -1,4 +1,4 @@
-"""One real node is upgraded with a downtime, written to, and rolled back."""
+"""Test that upgrades a real node with a full-cluster restart, writes to it, and rolls it back."""
 
 from __future__ import annotations
 

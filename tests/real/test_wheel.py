@@ -1,4 +1,4 @@
-"""The wheel has the whole package, and that works beside only its pinned packages."""
+"""Tests that the wheel contains the whole package, and that it works with only its pinned dependencies."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from packaging.utils import canonicalize_name
 from shardlift.hosts.agent import systemd as agent
 
 ROOT = Path(__file__).parents[2]
-# Also the imports within functions. `__main__` runs commands.
+# Also checks imports inside functions. `__main__` is skipped, because importing it runs the CLI.
 _IMPORT_ALL = """
 import ast, importlib, importlib.util, pathlib, pkgutil, shardlift
 for module in pkgutil.walk_packages(shardlift.__path__, "shardlift."):
@@ -72,7 +72,7 @@ def test_the_wheel_needs_only_pinned_packages(wheel: zipfile.ZipFile) -> None:
 
 
 def test_the_package_works_beside_its_pinned_packages_alone(tmp_path: Path) -> None:
-    """The folder `site` has links to them. So the test needs neither pip nor a new environment."""
+    """The dependencies are symlinked into a temporary directory, so neither pip nor a virtualenv is needed."""
     site = tmp_path / "site"
     site.mkdir()
     (site / "shardlift").symlink_to(ROOT / "src" / "shardlift")
@@ -81,7 +81,7 @@ def test_the_package_works_beside_its_pinned_packages_alone(tmp_path: Path) -> N
             (site / top).symlink_to(one.locate_file(top))
 
     def run(*words: str) -> str:
-        # `-S`: without the packages that belong to this Python.
+        # `-S` excludes this interpreter's site-packages.
         environment = {"PATH": os.environ["PATH"], "PYTHONPATH": str(site), "SHARDLIFT_HOME": str(tmp_path / "home")}
         command = [sys.executable, "-S", *words]
         done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False)

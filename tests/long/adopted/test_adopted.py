@@ -1,7 +1,7 @@
-"""Secured clusters that a plain script has created: adopted, then upgraded by a person and by an Ansible playbook.
+"""Tests that adopt an externally created, secured cluster and upgrade it manually and with Ansible.
 
-A client writes and searches all the time. `kill -9` ends the server while it waits for the person, and while the
-playbook runs.
+A client writes and searches throughout. The server is killed with `kill -9` while it waits for the operator, and again
+while the playbook runs.
 """
 
 from __future__ import annotations
@@ -32,9 +32,9 @@ def shown(home: Path, task_id: str) -> dict[str, Any]:
 async def upgraded(
     home: Path, server: Server, cluster: SecuredCluster, task_id: str, engine: Path, *, most: int
 ) -> dict[str, Any]:
-    """Do what the task asks a person to do, until it ends. Kill the server once, in the middle of a node.
+    """Perform the manual steps of a task until it ends, and return the task.
 
-    After `most` nodes, abort the task.
+    The server is killed once, during the upgrade of the first node. The task is aborted after `most` nodes.
     """
     done: set[str] = set()
     end_s = time.monotonic() + _UPGRADE_S
@@ -60,7 +60,7 @@ async def upgraded(
 
 
 def inventory(cluster: SecuredCluster, engine: Path) -> Path:
-    """Write an inventory in which the playbook works on the nodes of the script."""
+    """Write an Ansible inventory for the nodes of the test cluster, and return its path."""
     script = f"env PYTHONPATH={Path(__file__).parents[3]} {sys.executable} -m tests.support.engine.secured"
     commands = {
         action: f"{script} {action} {cluster.folder}/{{{{ inventory_hostname }}}} {engine}"
@@ -74,9 +74,9 @@ def inventory(cluster: SecuredCluster, engine: Path) -> Path:
 
 
 def login_of(home: Path, cluster: SecuredCluster, monkeypatch: pytest.MonkeyPatch, *, api_key: bool) -> tuple[str, ...]:
-    """Put a secret into the environment, and return the options that belong to it.
+    """Export a password or an API key to the environment, and return the matching CLI options.
 
-    The API key has the role that Shardlift prints.
+    The API key has the role that `shardlift cluster role` prints.
     """
     if not api_key:
         monkeypatch.setenv("SHARDLIFT_CLUSTER_PASSWORD", LOGIN[1])
@@ -88,7 +88,7 @@ def login_of(home: Path, cluster: SecuredCluster, monkeypatch: pytest.MonkeyPatc
 
 
 async def killed_during_the_program(home: Path, server: Server, task_id: str) -> dict[str, Any]:
-    """Kill the server once while the playbook runs, and wait for the end of the task."""
+    """Kill the server once while the playbook is running, then wait for the task to finish."""
     end_s, killed = time.monotonic() + _UPGRADE_S, False
     while (task := await asyncio.to_thread(shown, home, task_id))["status"] == "RUNNING":
         assert time.monotonic() < end_s, task["blocked_by"]
@@ -106,7 +106,8 @@ async def killed_during_the_program(home: Path, server: Server, task_id: str) ->
 @pytest.mark.parametrize(
     ("first", "by_hand", "by_program"),
     [
-        # There are two releases of its security plugin. So the person upgrades one node, and the playbook the others.
+        # Only two releases of the security plugin are available, so one node is upgraded manually and the others by the
+        # playbook.
         ("opensearch:2.19.4", "opensearch:3.4.0", "opensearch:3.4.0"),
         ("elasticsearch:8.19.0", "elasticsearch:8.19.14", "elasticsearch:9.5.3"),
     ],

@@ -1,7 +1,7 @@
-"""Each alert fires when a simulated upgrade gets into its state, and no other alert does.
+"""Tests that each Prometheus alert fires in its own failure scenario, and that no other alert does.
 
-We scrape two servers of the same database in virtual time. Prometheus' own tool evaluates our rules on their answers.
-test_metrics.py compares the rules with the metrics, in each test run.
+Two servers that share a database are scraped in virtual time, and promtool evaluates the alerting rules on the samples.
+test_metrics.py checks the rules against the exported metrics in every test run.
 """
 
 from __future__ import annotations
@@ -28,12 +28,12 @@ from trials.time import EPOCH
 
 VIRTUAL_TIME = True
 RULES = Path(__file__).parents[3] / "deploy/prometheus/alerts.yml"
-EVERY_MIN = 4  # Prometheus takes a value for gone after 5
+EVERY_MIN = 4  # Prometheus treats a sample as stale after 5 minutes
 HOUR_MIN = 60
 
 
 class Prometheus:
-    """Keeps what the servers answer, by the number of the scrape."""
+    """A scraper that stores the servers' metrics, indexed by scrape number."""
 
     def __init__(self, lab: Lab, folder: Path) -> None:
         self._lab, self._folder = lab, folder
@@ -42,7 +42,7 @@ class Prometheus:
         self._scrapes = 0
 
     async def watch(self, minutes: int, *, down: str = "") -> None:
-        """Scrape the servers for so long. `down`: the server that does not answer."""
+        """Scrape the servers for the given number of minutes. `down` names a server to report as down."""
         for _ in range(0, minutes, EVERY_MIN):
             for name in self._servers:
                 self._keep("up", {"job": "shardlift", "instance": name}, float(name != down))
@@ -52,7 +52,7 @@ class Prometheus:
             await self._lab.clock.sleep(60 * EVERY_MIN)
 
     async def miss(self, minutes: int) -> None:
-        """Let so long pass without a scrape."""
+        """Advance the clock by the given number of minutes without scraping."""
         self._scrapes += minutes // EVERY_MIN
         await self._lab.clock.sleep(60 * minutes)
 
@@ -64,7 +64,7 @@ class Prometheus:
         assert answer.status_code == 200, answer.text
         for family in text_string_to_metric_families(answer.text):
             for one in family.samples:
-                # The tool's time begins in 1970.
+                # promtool's clock starts at the Unix epoch.
                 value = one.value - EPOCH.timestamp() if one.name.endswith("_timestamp_seconds") else one.value
                 self._keep(one.name, {**one.labels, "job": "shardlift", "instance": name}, value)
 
@@ -74,7 +74,7 @@ class Prometheus:
         self._series[series][self._scrapes] = value
 
     def assert_fires(self, *alerts: str) -> None:
-        """Assert that these alerts fire now, each once, and no others."""
+        """Assert that exactly these alerts are firing, with one instance of each."""
         scrapes = range(self._scrapes)
         test = {
             "interval": f"{EVERY_MIN}m",
@@ -97,7 +97,10 @@ class Prometheus:
 
 
 def promtool() -> str:
-    """Return Prometheus' own tool, from Debian's package. We unpack it, because an installed package runs a server."""
+    """Return the path to promtool, downloading Debian's package if necessary.
+
+    The package is only extracted, because installing it would start a Prometheus server.
+    """
     folder = Path(__file__).parents[3] / ".cache" / "promtool"
     tool = folder / "usr/bin/promtool"
     if not tool.exists():
@@ -107,7 +110,7 @@ def promtool() -> str:
             subprocess.run(["sh", "-c", f"{get} || {{ apt-get -qq update && {get}; }}"], cwd=scratch, check=True)
             (package,) = Path(scratch).glob("*.deb")
             subprocess.run(["dpkg", "-x", package, Path(scratch) / "new"], check=True)
-            with suppress(OSError):  # another test was faster
+            with suppress(OSError):  # a concurrent test already extracted it
                 (Path(scratch) / "new" / "usr").rename(folder / "usr")
     return str(tool)
 
@@ -119,7 +122,7 @@ def prometheus(lab: Lab, tmp_path: Path) -> Prometheus:
 
 @asynccontextmanager
 async def driven(lab: Lab, observer: Callable[[Event], None] = lambda _event: None) -> AsyncIterator[None]:
-    """Let a runner work during the block."""
+    """Run the task runner in the background for the duration of the block."""
     driving = asyncio.create_task(lab.drive(observer))
     try:
         yield
@@ -193,7 +196,7 @@ async def test_kept_files_alert_after_a_week(lab: Lab, prometheus: Prometheus) -
 
 
 async def test_a_forgotten_setting_alerts(lab: Lab, prometheus: Prometheus) -> None:
-    """The cluster refuses to restore the last settings, after the last node."""
+    """The cluster rejects the requests that restore its settings after the last node is upgraded."""
 
     def refuse(_when: str, what: str, _where: str) -> None:
         if what == "put_setting":

@@ -1,4 +1,4 @@
-"""Fixtures for tests with the clients of other makers."""
+"""Fixtures for tests with third-party API clients."""
 
 from __future__ import annotations
 
@@ -12,5 +12,5 @@ __all__ = ["books", "rack"]
 
 @pytest.fixture(scope="session", autouse=True)
 def programs() -> dict[str, list[str]]:
-    """First of all, because nothing can be downloaded in the network of the hosts."""
+    """Build the client programs before other fixtures run, because the test hosts' network allows no downloads."""
     return build_programs()

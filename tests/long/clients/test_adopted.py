@@ -1,4 +1,4 @@
-"""Four unmodified clients on a secured cluster that Shardlift has adopted, and reaches over SSH."""
+"""Tests of four unmodified API clients against a secured cluster that is adopted over SSH."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _SNAPSHOTS = {"cluster_permissions": ["cluster:admin/snapshot/create", "cluster:
 
 
 class Adopted:
-    """It asks the nodes themselves."""
+    """A scenario backend that reads the actual cluster state directly from the nodes."""
 
     secured, pause_s, lag_s = True, 1.5, 12.0
 
@@ -88,12 +88,12 @@ class Adopted:
 
 
 def prepare(books: Books) -> None:
-    """Give the cluster three zones, an index, a repository, and its login the right to take snapshots."""
+    """Set up three zones, an index, a snapshot repository, and snapshot permissions for the account."""
     for host, zone in zip(HOSTS, "abc", strict=True):
         books.rack.run(host, f"sudo tee -a {_SETTINGS}", f"node.attr.zone: {zone}\npath.repo: [{BACKUPS}]\n".encode())
         books.rack.run(host, "sudo systemctl restart --no-block opensearch")
     for host in HOSTS:
-        books.rack.run(host, "sudo systemctl start opensearch")  # it waits for the restart
+        books.rack.run(host, "sudo systemctl start opensearch")  # blocks until the restart completes
     books.wait()
     for path, body in (
         ("/books?wait_for_active_shards=all", {"settings": {"number_of_replicas": 1}}),

@@ -1,4 +1,4 @@
-"""Four unmodified clients on a simulated cluster."""
+"""Tests of four unmodified API clients against a simulated cluster."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.support.clients.scenario import Member, scenario
 
 
 class Simulated:
-    """It looks into the simulator, in the thread of the server."""
+    """A scenario backend that reads the simulator's state on the server's event loop."""
 
     secured, pause_s, lag_s = False, 0.05, 0.0
 
@@ -50,7 +50,7 @@ class Simulated:
         return {one.name: (one.state, frozenset(one.indices)) for one in self._do(SimEngine(self._world).snapshots(""))}
 
     def offer_zone(self, zone: str) -> None:
-        """Simulated nodes need no other host."""
+        """Do nothing, because simulated nodes need no spare host."""
 
     @contextmanager
     def broken(self, node: str, times: int) -> Iterator[None]:

@@ -1,1 +1,1 @@
-"""Compose projects on a real Docker engine, under faults."""
+"""Fault injection tests for Compose projects on a real Docker engine."""

@@ -1,4 +1,4 @@
-"""Docker 28, its containerd image store, rootless Docker and Podman. They are real, and the engine is the fake one."""
+"""Tests on real Docker 28, its containerd image store, rootless Docker and Podman, with a fake search engine."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ _OLD_IMAGE = f"{FAKE}:{FAKE_OLD}"
 _MANIFESTS = f"http://{FAKE.replace(REGISTRY, f'{REGISTRY}/v2')}/manifests"
 _MANIFEST_TYPES = "application/vnd.oci.image.manifest.v1+json, application/vnd.docker.distribution.manifest.v2+json"
 _INDEX_TYPE = "application/vnd.oci.image.index.v1+json"
-# Neither is a node: one sees the node's process, and the other has no shell in its PATH.
+# Neither service is a node: the first shares the node's PID namespace, and the second has no shell in its PATH.
 _SIDECARS = f"""\
   profiler:
     image: {HELPER}
@@ -83,7 +83,10 @@ def prune(project: Project, image_id: str) -> None:
 
 
 def pull_multi_platform_image(project: Project) -> str:
-    """Replace the old image with one platform of two, like a vendor's image. Return the digest of its last layer."""
+    """Replace the old image with one pulled from a two-platform index, as vendors publish them.
+
+    Return the digest of its last layer.
+    """
     write_fake_node(project)
     docker = project.docker
     docker.run("push", _OLD_IMAGE)
@@ -106,7 +109,7 @@ def pull_multi_platform_image(project: Project) -> str:
 
 
 def replace_stored_archive(project: Project, content: bytes) -> None:
-    """Change the rollback data as if the upgrade had stored this image archive."""
+    """Replace the image archive in the rollback data, and update its recorded checksum."""
     (archive,) = project.docker.home.glob("data/volumes/*/_data/shardlift-rollback/*/image.tar")
     (state,) = project.home.glob("compose/*.json")
     old, new = (hashlib.sha256(one).hexdigest() for one in (archive.read_bytes(), content))

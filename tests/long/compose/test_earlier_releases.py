@@ -1,4 +1,4 @@
-"""Rollback data that an earlier release saved in a Compose project is restored or deleted. The engine is fake."""
+"""Tests that restore or delete Compose rollback data saved by an earlier release, using the fake engine."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Real engines in Compose projects. `real/compose` has OpenSearch on a named volume."""
+"""Tests with real search engines in Compose projects. `real/compose` covers OpenSearch on a named volume."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def test_opensearch_on_a_bind_mount_over_ssh(project: Project, monkeypatch: pyte
     start_opensearch(project, "./data")
     app = Application(project.call)
     app.install()
-    with project.docker.network():  # that of the SSH server
+    with project.docker.network():  # the SSH server's network
         project.adopt("--user", ADMIN[0], "--ssh", f"ops@{SSH_HOST}")
         project.run("compare", NAME, "--to", NEW, "--indices", "products*", "--fail-on", "application")
         assert upgrade_and_roll_back(project, OLD, NEW, app.check, app.check).keys() == {".env", "compose.yaml"}
@@ -43,7 +43,7 @@ def test_opensearch_on_a_bind_mount_over_ssh(project: Project, monkeypatch: pyte
 
 @pytest.mark.parametrize("data", ["data", "./data"], ids=["volume", "bind mount"])
 def test_elasticsearch_with_kibana(project: Project, data: str) -> None:
-    """These builds have security, but neither scripts nor pipelines. So only a part of the application can run."""
+    """Only part of the application is tested, because these builds have security but no scripts or pipelines."""
     old, new = "7.17.29", "8.19.21"
     for version in (old, new):
         images.build_minimal_engine(project.docker, f"elasticsearch:{version}")
@@ -87,7 +87,7 @@ def test_the_whole_application_works_after_a_rollback_of_elasticsearch(project: 
 
 @contextmanager
 def writing(project: Project) -> Iterator[None]:
-    """Write through any node that responds, like a client in the project. Afterwards, each copy has each write."""
+    """Write documents through any available node during the block, then assert that no shard copy lost a write."""
     acknowledged: list[str] = []
 
     def write() -> None:
@@ -113,7 +113,7 @@ def writing(project: Project) -> Iterator[None]:
 
 
 def test_three_nodes_lose_no_write_in_a_rejection_and_in_a_rolling_upgrade_with_crashes(project: Project) -> None:
-    """Only one node publishes its port. `kill -9` ends the server after the effect of each sub-step."""
+    """Only one node publishes its port. The server is killed with `kill -9` after each sub-step takes effect."""
     start_three_nodes(project, fake=False)
     project.call("PUT", "/books?wait_for_active_shards=all", {"settings": {"number_of_shards": 3}}).raise_for_status()
     project.adopt()

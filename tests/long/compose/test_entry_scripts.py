@@ -1,4 +1,4 @@
-"""What the entry scripts of the vendors' images mean for the checks, and for the stop of a container."""
+"""Tests of how the entrypoint scripts of vendor images affect the checks and container shutdown."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The cause of a container's exit comes from its last run, whatever its restart policy has done since."""
+"""Tests that a container failure is diagnosed from its most recent exit, even if it has restarted since."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.support.compose.vendor_projects import EIGHT, ELASTICSEARCH, SEVEN
 
 STALE = "echo 'java.lang.IllegalStateException: of an earlier run'; exit 1"
 KILLED = "sh -c 'kill -s KILL $$' 2>/dev/null; exit $?"
-# The restart policy, the scripts of the first and of the later runs, the state to wait for, and the cause.
+# Each case: restart policy, script of the first run, script of later runs, state to wait for, expected cause.
 CASES = {
     "silent after a failure": ("on-failure:1", STALE, "exit 78", "exited", "exited with code 78"),
     "killed after a failure": ("on-failure:1", STALE, KILLED, "exited", "killed with SIGKILL"),

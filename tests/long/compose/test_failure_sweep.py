@@ -1,4 +1,4 @@
-"""Each Docker command and file write of an upgrade, a rollback and a rejection fails in turn (`sweep.py`)."""
+"""Tests that fail each Docker command and file write of an upgrade, rollback and rejection (see `sweep.py`)."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ class ComposeSweep(Sweep):
         )
 
     def sweep(self) -> None:
-        """The wrapper chooses the calls, so that the places of retries and recoveries also get their fault."""
+        """Fail each call in turn. The Docker wrapper selects the calls, so retries and recoveries are covered too."""
         self.prepare()
         self.project.run(*self.words)
         self.finish()
@@ -38,7 +38,7 @@ class ComposeSweep(Sweep):
                 is_new_task = not self._printed_command
                 failures = self._fail_call([], permanent=permanent)
                 is_complete = is_new_task and not failures
-                if permanent and failures == 1:  # a single failure would be the same run again
+                if permanent and failures == 1:  # a transient failure would repeat the same run
                     self.agent.skip_once()
                 print("====", time.strftime("%X"), self.agent.list_places()[-1])
         self.finish()
@@ -54,7 +54,7 @@ class ComposeSweep(Sweep):
 
     def assert_restored(self) -> None:
         project = self.project
-        project.wait_for(lambda: project.is_idle() and not (project.home / "compose").exists())  # it retries a cleanup
+        project.wait_for(lambda: project.is_idle() and not (project.home / "compose").exists())  # cleanup is retried
         assert self.list_versions() == [FAKE_OLD] * self.node_count
         assert project.call("HEAD", "/books").is_success
         assert not any(project.call("GET", "/_cluster/settings").json().values())
@@ -69,14 +69,14 @@ class DowntimeSweep(ComposeSweep):
     words, node_count = _UPGRADE, 1
 
     def prepare(self) -> None:
-        """The cluster is ready as it is."""
+        """Do nothing, because the cluster needs no preparation."""
 
 
 class RollbackSweep(ComposeSweep):
     words, node_count = ("task", "rollback", NAME, "--yes", "--no-rehearse", "--watch"), 1
 
     def prepare(self) -> None:
-        if self.list_versions() != [FAKE_NEW]:  # after a refusal, it is still upgraded
+        if self.list_versions() != [FAKE_NEW]:  # a refused rollback leaves the cluster upgraded
             self.project.run(*_UPGRADE)
         self.project.wait_for(self.project.is_idle)
 

@@ -1,4 +1,4 @@
-"""What can happen during a task in a Compose project. Docker is real, and the engine is the fake one."""
+"""Tests of failures and user interference during a Compose task, with real Docker and the fake engine."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def reboot(project: Project) -> None:
 
 
 def prune(project: Project) -> None:
-    """Do what `docker system prune --volumes` does to containers and volumes."""
+    """Remove unused containers and volumes, like `docker system prune --volumes`."""
     for kind in ("container", "volume"):
         project.docker.run(kind, "prune", "--force")
 
@@ -59,7 +59,10 @@ def prune(project: Project) -> None:
 def test_the_user_interferes_before_each_change(
     project: Project, action: Callable[[Project], None], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    """A task may fail then, but a retry must get further. A change is identified by the three before it."""
+    """Interference may fail the task, but each retry must make progress.
+
+    A change is identified together with the three changes that precede it.
+    """
     start_fake_node(project)
     files, docker = project.record_files(), WrappedDocker(project)
     docker.install(monkeypatch)
@@ -219,7 +222,7 @@ def test_dashboards_that_do_not_start_leave_the_nodes_upgraded(
 def test_a_disk_fills_up(
     project: Project, full: str, call: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    """Either the node is serving afterwards, or the printed command gets it there once there is room."""
+    """After the disk fills up, the node is either serving or recovered by the printed command once space is freed."""
     with small_disk(project, disk := project.directory / full):
         write_fake_node(project)
         project.replace("- data:", "- ./data:")

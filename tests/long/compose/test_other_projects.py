@@ -1,4 +1,4 @@
-"""Another project that reads the same files would be upgraded by its next `up -d`, without any check."""
+"""Tests for Compose projects that share files, where the next `up -d` would upgrade the other project unchecked."""
 
 from __future__ import annotations
 

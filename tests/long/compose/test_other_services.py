@@ -1,4 +1,7 @@
-"""A task leaves nothing for `up -d` to repair, and applies no pending edit. Docker is real, and the engine is fake."""
+"""Tests that a task applies no pending Compose edits and leaves nothing for `up -d` to repair.
+
+They use real Docker and the fake engine.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Styles of projects, and the other ways to work with them. Docker is real, and the engine is the fake one."""
+"""Tests of different Compose project layouts and workflows, with real Docker and the fake engine."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ def test_a_setting_in_an_env_file_is_unset(project: Project) -> None:
 
 
 def test_a_host_command_upgrades_an_unnamed_node(project: Project, tmp_path: Path) -> None:
-    """Without --compose. The node returns under the ID of its new container."""
+    """The cluster is adopted without --compose, so the node rejoins under the ID of its new container."""
     write_fake_node(project, '    ports: ["9200:9200"]\n')
     project.up()
     program = tmp_path / "program"

@@ -1,4 +1,4 @@
-"""A floating tag was pulled again, and now refers to a newer version than the container runs. The engine is fake."""
+"""Tests for a floating tag that points to a newer version than the container runs, using the fake engine."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def test_no_task_starts_the_pulled_image_by_accident(project: Project, tmp_path:
     project.adopt()
     project.docker.run("tag", f"{FAKE}:{FAKE_NEW}", f"{FAKE}:latest")
 
-    project.run(*_RESTART)  # it keeps the container
+    project.run(*_RESTART)  # a restart reuses the container
     assert project.list_versions() == [FAKE_OLD]
     starts, refusal = project.list_starts(), project.run(*_UPGRADE, code=3)
     assert f"runs {FAKE_OLD}, and {FAKE}:latest now contains {FAKE_NEW}" in refusal

@@ -1,4 +1,4 @@
-"""What Shardlift refuses before it stops anything. Each test then follows the remedy."""
+"""Tests that unsupported Compose setups are refused before anything stops, and that the remedies work."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def test_data_inside_the_container(project: Project, *, compose: bool) -> None:
         if compose:
             project.adopt()
         follow_copy_remedy(project, refuse(project, "data is inside its container", *(UPGRADE if compose else url)))
-        printed = project.run(*UPGRADE) if compose else project.run(*url, code=3)  # by URL, it needs a snapshot
+        printed = project.run(*UPGRADE) if compose else project.run(*url, code=3)  # a URL check needs a snapshot
     assert "inside its container" not in printed
     assert project.call("HEAD", "/books").is_success
     assert compose or "shardlift cluster adopt docker-cluster --compose DIRECTORY" in printed
@@ -144,7 +144,7 @@ def test_replicas_and_a_stopped_project(project: Project) -> None:
     project.replace("    scale: 2\n", "")
     project.up()
     project.adopt()
-    project.run(*UPGRADE)  # an anonymous volume stays
+    project.run(*UPGRADE)  # the anonymous volume is preserved
     project.run("task", "rollback", NAME, "--yes", "--watch")
     project.assert_nothing_left()
 

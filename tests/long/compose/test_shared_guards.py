@@ -1,4 +1,4 @@
-"""A Compose project has the same guards as a node that systemd runs."""
+"""Tests that Compose projects get the same safety checks as nodes managed by systemd."""
 
 from __future__ import annotations
 
@@ -7,7 +7,8 @@ from tests.support.compose.projects import NAME, Project
 
 _CHECK = ("check", NAME, "--to", FAKE_NEW, "--downtime")
 _CACHE = "node.search.cache.size"
-# The entrypoint's shell runs this first. Only a failure brings the output of a sandbox to the check.
+# The entrypoint's shell runs this first. It exits with an error, because the check shows sandbox output only on
+# failure.
 _REPORT_CACHE = f'test "$HOSTNAME" != sandbox || {{ echo "ERROR: cache size [$(printenv {_CACHE})]"; exit 1; }}\n'
 
 

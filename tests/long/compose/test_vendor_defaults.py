@@ -1,4 +1,4 @@
-"""Real engines in projects that rely on the entry scripts of the vendors' images."""
+"""Tests with real engines in Compose projects that rely on the entrypoint scripts of vendor images."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def test_opensearch_with_demo_security_is_upgraded_and_rolled_back(
 
 
 def test_elasticsearch_7_is_upgraded_to_8_with_shared_settings(project: Project) -> None:
-    """Version 8 rejects each of these settings, even with an empty value."""
+    """Elasticsearch 8 rejects each of the shared settings, even with an empty value."""
     in_file = "transport.tcp.compress=true\nES_SETTING_NODE_MAX__LOCAL__STORAGE__NODES=1\n"
     start_shared_settings(project, SEVEN, EIGHT, in_anchor='  node.master: "true"\n', in_file=in_file)
     add_books(project)

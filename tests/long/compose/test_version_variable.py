@@ -1,4 +1,4 @@
-"""When an upgrade updates the variable that holds the version. Docker is real, and the engine is fake."""
+"""Tests of when an upgrade updates the Compose version variable, with real Docker and the fake engine."""
 
 from __future__ import annotations
 

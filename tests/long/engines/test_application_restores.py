@@ -1,4 +1,7 @@
-"""After a restore, the application works. Secured nodes with all modules, and the roles that `cluster role` prints."""
+"""Tests that an application works after a snapshot restore.
+
+They use secured nodes with all modules, and the roles that `cluster role` prints.
+"""
 
 from __future__ import annotations
 

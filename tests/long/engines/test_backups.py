@@ -1,4 +1,4 @@
-"""What counts as a backup on a real node of each engine, and which snapshots Shardlift refuses to delete."""
+"""Tests on real nodes of which snapshots count as backups, and which are protected from deletion."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ async def real(request: pytest.FixtureRequest) -> AsyncIterator[RealCluster]:
 
 @dataclass
 class Prod:
-    """The real node, adopted as `prod`. Its repositories are below `folder`."""
+    """A real single-node cluster adopted as `prod`, with its repositories under `folder`."""
 
     world: World
     client: httpx.AsyncClient
@@ -74,7 +74,7 @@ class Prod:
         await self.rest("PUT", f"/_snapshot/{name}", {"type": "fs", "settings": settings})
 
     async def tick(self) -> None:
-        """Wait until the clock of snapshots has passed this moment. It ticks five times a second."""
+        """Wait until new snapshots get a timestamp later than now. The engine's clock ticks five times a second."""
         now_ms = min(node["timestamp"] for node in (await self.rest("GET", "/_nodes/stats/jvm"))["nodes"].values())
         await self.register("clock")
         while True:
@@ -92,7 +92,10 @@ class Prod:
         await self.rest("POST", f"/{index}/_doc?refresh=true", {"of": index})
 
     async def findings(self) -> list[Finding]:
-        """Omit the warning that a snapshot is unverified, which test_repository_verification.py covers."""
+        """Return the backup findings, except the warning about unverified snapshots.
+
+        test_repository_verification.py covers that warning.
+        """
         asked = UpgradeRequest(self.world.cluster.id, self.target, backup_check=True, policy=Policy(by_hand=True))
         found = (await self.world.service.check(asked)).findings
         return [one for one in found if one.rule == "indices_backed_up" and not one.reason.endswith("is unverified")]
@@ -102,7 +105,7 @@ class Prod:
         return found
 
     async def create_snapshot(self, name: str, indices: str = "") -> None:
-        """Do what `shardlift snapshot create` does."""
+        """Create a snapshot like `shardlift snapshot create`, and wait for it to finish."""
         await self.tick()
         snapshots, cluster = self.world.service.snapshots, self.world.cluster
         await snapshots.create(cluster, name, indices=indices)
@@ -214,13 +217,13 @@ async def test_a_read_only_repository_is_no_backup(prod: Prod) -> None:
     await prod.take("main", "first")
     await prod.register("also", "main", readonly=True)
     assert await prod.findings() == []
-    await prod.create_snapshot("second")  # into the only writable one
+    await prod.create_snapshot("second")  # goes to the only writable repository
     await prod.rest("DELETE", "/_snapshot/main")
     assert "read-only repositories do not count: also" in (await prod.blocked()).evidence
 
 
 async def test_a_broken_repository_hides_no_other_and_backs_up_nothing(prod: Prod) -> None:
-    """At first, the master still lists its snapshots from memory. After a write, it disables the repository."""
+    """The master lists a broken repository's snapshots from memory until a failed write disables the repository."""
     await prod.register("gone")
     await prod.take("main", "first")
     await prod.create("late")
@@ -246,7 +249,7 @@ async def test_a_repository_that_hangs_hides_no_other(prod: Prod, monkeypatch: p
     await prod.take("main", "first")
     file = prod.folder / "slow" / f"snap-{(await prod.take('slow', 'stuck'))['uuid']}.dat"
     file.unlink()
-    os.mkfifo(file)  # to open it takes until somebody writes
+    os.mkfifo(file)  # opening a FIFO blocks until it has a writer
     try:
         (warned,) = await prod.findings()
         assert (warned.severity, "repository slow" in warned.reason) == (Severity.WARN, True)
@@ -258,7 +261,7 @@ async def test_a_repository_that_hangs_hides_no_other(prod: Prod, monkeypatch: p
 
 
 async def test_no_way_deletes_a_snapshot_from_which_an_index_is_mounted(prod: Prod, real: RealCluster) -> None:
-    """The index knows the repository by another name."""
+    """The mounted index refers to the same repository under a different name."""
     world, snapshots = prod.world, prod.world.service.snapshots
     policy = replace(world.cluster.snapshots, enabled=True, automatic=True, bucket="main", keep_days=1)
     await snapshots.configure(world.cluster, policy)
@@ -299,7 +302,7 @@ async def test_no_way_deletes_a_snapshot_from_which_an_index_is_mounted(prod: Pr
 
 
 async def test_the_privileges_of_the_manual_are_enough_for_a_list_of_indices() -> None:
-    """OpenSearch looks at the privileges first, so the missing repository shows that they are there."""
+    """OpenSearch checks privileges first, so a missing-repository error proves that they are sufficient."""
     with secured_cluster("opensearch:2.19.4", count=1) as cluster:
         role: dict[str, Any] = role_of(EngineKind.OPENSEARCH)
         more = ("cluster:admin/snapshot/create", "cluster:admin/snapshot/delete")

@@ -1,7 +1,7 @@
-"""Operators pause, abort, resume and approve upgrades of a real cluster, while a client probes the cluster.
+"""Tests that pause, abort, resume and approve upgrades of a real cluster under client load.
 
-The first task upgrades one node, and an operator aborts it during the second. The second task upgrades the other two,
-with a canary. The server dies twice while a task is paused, and twice while it runs.
+The first task upgrades one node and is aborted during the second. The second task upgrades the other two, with a
+canary. The server is killed twice while a task is paused, and twice while one is running.
 """
 
 from __future__ import annotations
@@ -38,17 +38,17 @@ Document = dict[str, Any]
 REBALANCE, ENABLE = "cluster.routing.rebalance.enable", "cluster.routing.allocation.enable"
 RECOVERIES = "cluster.routing.allocation.node_concurrent_recoveries"
 EXCLUDE_NAME = "cluster.routing.allocation.exclude._name"
-# The operator chose these settings before. Shardlift must restore each in its own layer.
+# The operator's existing settings. Shardlift must restore each one as persistent or transient, as it was.
 CHOSEN = {"persistent": {REBALANCE: "replicas"}, "transient": {ENABLE: "all"}}
-_UNTIL_S = 900  # only for a server that hangs: on a busy machine, one node can take minutes
-# The server looks for work more often than this.
+_UNTIL_S = 900  # only catches a hung server; on a busy machine, one node can take minutes
+# Longer than the server's polling interval.
 _STILL_S = 4
 _BOOT = 10
 _STABLE = "/_cluster/health?wait_for_no_relocating_shards=true&wait_for_status=green&timeout=60s"
 
 
 class Native:
-    """A client of the native API. It starts a server if none runs."""
+    """A client for the native API that starts the server if it is not running."""
 
     def __init__(self, stage: Stage, server: Server) -> None:
         self._stage, self._server = stage, server
@@ -66,7 +66,7 @@ class Native:
         return await self.ask("POST", f"/tasks/{task_id}/{what}")
 
     async def until(self, task_id: str, good: Callable[[Document], bool]) -> Document:
-        """Wait for the task to reach this state. The server reports each change."""
+        """Long-poll the task until it satisfies the condition, and return it."""
         task = await self.ask("GET", f"/tasks/{task_id}")
         async with asyncio.timeout(_UNTIL_S):
             while not good(task):
@@ -75,7 +75,7 @@ class Native:
         return task
 
     async def assert_unchanged(self, task: Document) -> None:
-        """Assert that the task does not change while the server looks for work."""
+        """Assert that the task stays unchanged for longer than the server's polling interval."""
         later = await self.ask("GET", f"/tasks/{task['task_id']}?wait_s={_STILL_S}&after_revision={task['revision']}")
         assert later == task
 
@@ -95,7 +95,7 @@ def waits_for_approval(task: Document) -> bool:
 async def copies_on(stage: Stage, node: str) -> list[Document]:
     async with ClusterClient(stage.urls) as client:
         found = await client.call(Call("GET", "/_cat/shards?format=json&h=index,shard,state,node"))
-    # For a moving copy, the node is "from -> address id to".
+    # For a relocating copy, the node column is "from -> address id to".
     return [copy for copy in found.body if node in (copy["node"] or "").split()]
 
 
@@ -106,7 +106,7 @@ async def choose_settings(stage: Stage) -> None:
 
 
 async def until_stable(stage: Stage) -> None:
-    """Wait until the engine has balanced the copies. A new task cannot begin earlier."""
+    """Wait until shard rebalancing finishes, because a new task cannot start before that."""
     async with ClusterClient(stage.urls, timeout_s=70, deadline_s=80) as client:
         health = await client.call(Call("GET", _STABLE))
     assert health.ok, health
@@ -150,7 +150,7 @@ async def paused_after_a_node_then_aborted(stage: Stage, server: Server) -> None
     await native.request(task_id, "resume")
     await server.died()
     assert (await settings_of(stage))["transient"] == {ENABLE: "primaries"}, "the second node had begun"
-    # The command line does the same without a server. The next server finds the abort.
+    # Abort without a server, as the CLI does. The next server picks up the request.
     assert (await stage.service.abort(task_id)).aborting
     ended = await native.until(task_id, lambda task: task["status"] != "RUNNING")
     assert ended["status"] == "PARTIAL_FAILED"
@@ -166,7 +166,7 @@ async def paused_after_a_node_then_aborted(stage: Stage, server: Server) -> None
 
 
 async def canary_paused_then_approved(stage: Stage, server: Server) -> str:
-    """Upgrade the other nodes with a canary. It has no copies until the approval, although the server dies."""
+    """Upgrade the remaining nodes with a canary, asserting that it stays empty across server crashes until approval."""
     native = Native(stage, server)
     asked = {"image": "opensearch:3.4.0", "policy": {"canary": True}}
     task = await native.ask("POST", f"/clusters/{stage.cluster.id}/upgrade", asked)
@@ -202,7 +202,7 @@ async def assert_empty_canary(stage: Stage, canary: str) -> None:
 
 
 async def until_a_server_works(stage: Stage) -> None:
-    """Wait until a server works on the cluster. No event reports this, so ask again and again."""
+    """Poll until a server holds the cluster lease, because no event signals this."""
     pause_s = 0.05
     async with asyncio.timeout(_UNTIL_S):
         while await stage.service.leases.claimable():

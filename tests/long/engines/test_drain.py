@@ -1,4 +1,4 @@
-"""An upgrade drains the nodes of a real cluster. One engine does not start until the operator repairs it."""
+"""Test of the drain strategy on a real cluster, where one node fails to start until the operator repairs it."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ async def write_options(path: Path, text: str) -> None:
 
 
 async def assert_failed_at_the_start(stage: Stage, server: Server, sdk: Sdk, node: str) -> None:
-    """Assert that the node failed to start. desc has the remedy, and the native API has the engine's log."""
+    """Assert that the node failed to start, with the remedy in `desc` and the engine's log in the native API."""
     task = await sdk.detail()
     assert task.current_node_name == node
     row = task.current_node_detail[10]

@@ -1,4 +1,4 @@
-"""An earlier release creates real nodes, and dies in the middle of their upgrade. Today's program finishes it."""
+"""Tests that the current release finishes an upgrade of real nodes during which an earlier release crashed."""
 
 from __future__ import annotations
 
@@ -31,7 +31,10 @@ _OLD, _NEW, _DOCUMENTS = "opensearch:2.19.4", "opensearch:3.4.0", 3000
 
 
 def begin(commit: str, home: Path, strategy: str, last: SubStep) -> str:
-    """Return the id of a task whose server died at the second node, before it could record this sub-step."""
+    """Start an upgrade with an earlier release, crash its server at the second node, and return the task ID.
+
+    The crash happens after the sub-step `last` takes effect, but before it is recorded.
+    """
     tree = subprocess.run([sys.executable, _TOOL, commit], check=True, stdout=subprocess.PIPE, text=True).stdout.strip()
 
     def run(*words: str, code: int = 0) -> str:

@@ -1,4 +1,4 @@
-"""`shardlift check URL` on secured clusters that a plain script has created."""
+"""Tests of `shardlift check URL` against externally created, secured clusters."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import pytest
 
 from tests.support.engine.secured import LOGIN, SecuredCluster, secured_cluster
 
-# Findings that a read-only login always gets. The test's Elasticsearch is a build without the check for 9.
+# Findings that a read-only account always gets. The test build of Elasticsearch lacks the deprecation check for 9.
 ALWAYS = {
     "opensearch:2.19.4": [("bootstrap_over", "warn"), ("logins_tested", "warn"), ("jvm_options_fit", "warn")],
     "elasticsearch:8.19.0": [("bootstrap_over", "warn"), ("deprecations_resolved", "warn")],
@@ -48,14 +48,14 @@ def _found(report: dict[str, Any]) -> list[tuple[str, str]]:
 
 
 def _removed_settings(shardlift, cluster: SecuredCluster, words: tuple[str, ...], reference: str) -> None:
-    """Use settings that the target has removed. The remedies of the findings lead back to a cluster that is ready."""
+    """Assert that settings removed in the target version are reported, and that the remedies clear the findings."""
     opensearch = reference.startswith("opensearch")
     old = "cluster.service.slow_master_task_logging_threshold" if opensearch else "tracing.apm.enabled"
     cluster.call(
         "PUT", "/_cluster/settings", {"persistent": {old: "20s" if opensearch else "false"}}
     ).raise_for_status()
     expected = [("no_archived_settings", "warn"), *ALWAYS[reference]]
-    if opensearch:  # Elasticsearch 9 knows all settings that templates of 8.19 may have
+    if opensearch:  # Elasticsearch 9 supports every setting that an 8.19 template can have
         template = {"template": {"settings": {"index.store.hybrid.mmap.extensions": ["dvd"]}}}
         cluster.call("PUT", "/_component_template/films", template).raise_for_status()
         expected.insert(2, ("no_removed_settings", "block"))

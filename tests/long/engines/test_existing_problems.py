@@ -1,4 +1,4 @@
-"""The check warns about a real node that already rejects writes, and each printed request makes it writable again."""
+"""Tests that the check warns about a real node that already rejects writes, and that the remedies work."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ WRITE = "/.kibana_1/_doc/1"
 
 @pytest.fixture(scope="module")
 def node() -> Iterator[httpx.Client]:
-    """One OpenSearch node with an index of Dashboards."""
+    """A single OpenSearch node with a Dashboards index."""
     starting = real_cluster(count=1)
     with asyncio.Runner() as runner:
         cluster = runner.run(starting.__aenter__())

@@ -1,4 +1,4 @@
-"""Real nodes report the settings from which the check decides that a copy of their data paths is incomplete."""
+"""Tests that real nodes report the settings that indicate data stored outside their data paths."""
 
 from __future__ import annotations
 

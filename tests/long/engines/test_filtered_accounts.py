@@ -1,4 +1,4 @@
-"""Shardlift detects the filters of an account. On Elasticsearch, filters need a trial license."""
+"""Tests for detecting an account's document and field filters. On Elasticsearch, these need a trial license."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def start_trial(node: SecuredNode) -> None:
 
 
 async def inspect(cluster: SecuredCluster, restriction: dict[str, Any]) -> tuple[ReadFilters, bool]:
-    """Return the filters that Shardlift reads with this role, and whether it finds the index unreadable."""
+    """Apply a role restriction, and return the detected filters and whether the index is reported as unreadable."""
     role = {"cluster": ["all"], "indices": [{"names": ["boo*"], "privileges": ["all"], **restriction}]}
     cluster.call("PUT", "/_security/role/operator", role).raise_for_status()
     transport = Transport(

@@ -1,6 +1,6 @@
-"""The unmodified SDK upgrades a real cluster through a real server, while a client probes the cluster.
+"""Test of an in-place upgrade of a real cluster under load, using the unmodified SDK and a real server.
 
-`kill -9` ends the server after each of the 13 sub-steps of a node.
+The server is killed with `kill -9` after each of the 13 sub-steps of a node.
 """
 
 from __future__ import annotations
@@ -25,13 +25,13 @@ from tests.support.engine.sdk_upgrade import (
 )
 
 
-@pytest.mark.timeout(3600)  # a busy machine needs a quarter of an hour
+@pytest.mark.timeout(3600)  # takes 15 minutes on a busy machine
 async def test_in_place_while_the_server_dies_after_each_sub_step() -> None:
     async with stage_of(Strategy.IN_PLACE) as stage, server_of(stage) as server:
         sdk = Sdk(stage, server)
 
         async def act() -> str:
-            # The plan is known before the task begins.
+            # The check provides the plan before the task starts.
             report = await stage.service.check(upgrade_of(stage))
             assert report.plan is not None
             first, second, _ = (node.name for node in report.plan.nodes)

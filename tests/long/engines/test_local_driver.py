@@ -1,4 +1,4 @@
-"""The local driver upgrades a real node from 2.19.4 to 3.4.0."""
+"""Test that the local driver upgrades a real node from 2.19.4 to 3.4.0."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ asyncio.run(LocalDriver(settings, ImageStore(settings.images_path)).start(node, 
 
 
 class Lab:
-    """A home with a driver and one node."""
+    """A state directory with a local driver and one node."""
 
     def __init__(self, home: Path, endpoint: addresses.Endpoint) -> None:
         self.settings = Settings(home=home, heap_mib=512)
@@ -61,7 +61,7 @@ class Lab:
         self.root = home / "nodes" / self.node.cluster_id / "real-1"
 
     async def answer(self, path: str) -> dict[str, object]:
-        """Wait for the node's answer. The engine process must not end."""
+        """Poll the path until the node returns 200, and return the JSON body. Fail if the engine process exits."""
         deadline = time.monotonic() + _BOOT_TIMEOUT_S
         async with httpx.AsyncClient(base_url=self.node.url, timeout=10) as client:
             while time.monotonic() < deadline:
@@ -95,7 +95,7 @@ class Lab:
         return False
 
     def start_and_kill(self) -> None:
-        """Start the node in another process, and kill that process in the middle."""
+        """Start the node from a subprocess, and kill that subprocess partway through."""
         starter = subprocess.Popen([sys.executable, "-c", _STARTER], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
         assert starter.stdin is not None
         assert starter.stdout is not None
@@ -130,7 +130,7 @@ async def test_the_life_of_a_real_node() -> None:
         await driver.prepare(it.source)
         await driver.create(node, it.source, seeds=(node,), heap_mib=512)
 
-        # One start kills its process, and three others follow at the same time. The engine starts once.
+        # One interrupted start and three concurrent starts launch the engine only once.
         await asyncio.to_thread(it.start_and_kill)
         seen = await asyncio.gather(*(driver.start(node, bootstrap=(node.name,)) for _ in range(3)))
         assert len(set(seen)) == 1
@@ -153,7 +153,7 @@ async def test_the_life_of_a_real_node() -> None:
         assert it.version_of(await it.answer("/")) == "3.4.0"
         assert (await it.answer("/docs/_doc/1"))["_source"] == {"word": "kept"}
 
-        # A wrong option ends the engine, and the log says why.
+        # An invalid JVM option makes the engine exit, and the log shows the cause.
         await driver.stop(node, timeout_s=60)
         bad = it.root / "config" / "jvm.options.d" / "bad.options"
         bad.write_text("-XX:+UseMagicGC\n")

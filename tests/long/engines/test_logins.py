@@ -1,4 +1,4 @@
-"""Users of external authentication methods can still log in after an upgrade. LDAP runs on a real server."""
+"""Tests that externally authenticated users can still log in after an upgrade, using a real LDAP server."""
 
 from __future__ import annotations
 
@@ -112,7 +112,7 @@ def write_host_command(cluster: SecuredCluster) -> Path:
 
 
 def upgrade(shardlift, script: Path) -> tuple[int, str]:
-    """Return the exit code and the output."""
+    """Run the upgrade, and return its exit code and combined output."""
     code, out, err = shardlift(
         "upgrade", "books", "--to", AFFECTED, "--downtime", "--host-command", str(script), "--watch"
     )

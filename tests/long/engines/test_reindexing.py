@@ -1,4 +1,4 @@
-"""Shardlift rebuilds an index of a real cluster, with the engine's `_reindex` and without it."""
+"""Tests of index rebuilds on a real cluster, with and without the engine's `_reindex` API."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ async def fill(client: ClusterClient) -> None:
 
 
 def minimal(_home: Path) -> Path:
-    """Return the folder of images without the module `reindex`."""
+    """Return the directory of the images that lack the reindex module."""
     return shared_images()
 
 
@@ -121,7 +121,7 @@ async def test_the_remedies_of_a_taken_name_and_of_a_block_that_stays() -> None:
 
 
 async def roll_over(real: RealCluster, client: ClusterClient) -> None:
-    """The engine must say when an index was rolled over: its lifecycle policy counts from then on."""
+    """Assert that the engine reports an index's rollover time, from which its lifecycle policy measures age."""
     await ask(client, "PUT", "/logs-000001", {"aliases": {"logs": {"is_write_index": True}}})
     assert await real.engine.indices.rolled_over_ms("logs-000001") is None
     before_ms = time.time() * 1000
@@ -132,7 +132,7 @@ async def roll_over(real: RealCluster, client: ClusterClient) -> None:
 
 
 async def interrupt(real: RealCluster, client: ClusterClient, wanted: Rebuild) -> None:
-    """Let a first process rebuild slowly, and abort it. The index must then be as before."""
+    """Start a throttled rebuild, cancel it, and assert that the index is unchanged."""
     engine = open_engine(real.nodes)
     begun = asyncio.Event()
     work = Reindexing(engine, SystemClock(), lambda: None, lambda done, total: begun.set() if total else None)

@@ -1,4 +1,7 @@
-"""Elasticsearch 6.8 omits closed indices from the routing table, so an evacuated canary still stores their shards."""
+"""Test of a canary rejection with a closed index.
+
+Elasticsearch 6.8 omits closed indices from the routing table, so an evacuated canary still stores their shards.
+"""
 
 from __future__ import annotations
 

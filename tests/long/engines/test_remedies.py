@@ -1,7 +1,7 @@
-"""Remedies that need more than requests: a restart, a wait, a failed task, a whole upgrade.
+"""Tests of remedies that involve a restart, a wait, a failed task or a complete upgrade.
 
-Clusters boot slowly, so each goes through several states. It is upgraded in the end: a remedy that only silenced a rule
-would fail there. test_remedy_cases.py has the remedies that are only requests.
+Clusters are slow to start, so each is reused for several problems. Each is upgraded at the end, which exposes a remedy
+that only silences a rule. test_remedy_cases.py covers the remedies that consist only of API requests.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ _DRAIN, _IN_PLACE = Strategy.DRAIN, Strategy.IN_PLACE
 
 
 def amend(yml: Path, *lines: str) -> str:
-    """Add lines to a node's settings file. Return its old text."""
+    """Append lines to a node's settings file, and return its previous content."""
     before = yml.read_text("utf-8")
     yml.write_text(before + "".join(f"{line}\n" for line in lines), "utf-8")
     return before
@@ -118,7 +118,10 @@ async def remedies_that_restart_a_node(managed: ManagedCluster) -> None:
 
 
 async def a_running_snapshot(managed: ManagedCluster) -> None:
-    """The snapshot is slow, so that it still runs when the rule looks. The remedy is to wait."""
+    """Verify that waiting clears the finding about a running snapshot.
+
+    The snapshot is throttled so that it is still running during the check.
+    """
     say("---- no_running_snapshot ----")
     folder = await managed.real.driver.snapshot_folder(managed.real.nodes[0])
     repository = {"location": folder, "max_snapshot_bytes_per_sec": "150kb"}
@@ -133,7 +136,7 @@ async def a_running_snapshot(managed: ManagedCluster) -> None:
 
 
 async def a_copy_that_cannot_leave_during_the_evacuation(managed: ManagedCluster) -> None:
-    """Someone binds a copy to its node during the evacuation. The task fails, and continues after the remedy."""
+    """Pin a shard to its node during evacuation, and verify that the failed task continues after the remedy."""
     say("---- drain_can_end, during the evacuation ----")
     report = await managed.check(_TARGET, _DRAIN)
     assert report.plan is not None
@@ -168,7 +171,10 @@ async def a_copy_that_cannot_leave_during_the_evacuation(managed: ManagedCluster
 
 
 async def an_index_that_upgraded_nodes_refuse(managed: ManagedCluster, task: Task) -> None:
-    """It is made after the check. The engine allows its move to an upgraded node, and the move fails."""
+    """Verify the remedy for an index that is created after the check with a setting that the new version rejects.
+
+    The engine allows the relocation to an upgraded node, but the relocation fails.
+    """
     say("---- no_removed_settings, during the task ----")
     await managed.rest(*new_index("keeps", replicas=1, **{UNKNOWN_TO_INDICES: ["dvd"]}))
     await managed.fill("keeps", 3)
@@ -183,7 +189,7 @@ async def an_index_that_upgraded_nodes_refuse(managed: ManagedCluster, task: Tas
 
 
 async def index_that_waits(managed: ManagedCluster) -> str:
-    """Return the index whose copy still waits while the other one moves."""
+    """Wait until one test index is relocating, and return the name of the other one."""
     seen = await managed.until(
         lambda: managed.copies("bad-*"), lambda copies: {one["state"] for one in copies} == {"RELOCATING", "STARTED"}
     )
@@ -191,7 +197,7 @@ async def index_that_waits(managed: ManagedCluster) -> str:
 
 
 async def remedy_of_the_failure(managed: ManagedCluster, task: Task, pinned: str) -> str:
-    """Assert that the evacuation failed because of this copy. Return the remedy."""
+    """Assert that the evacuation failed because of the pinned index, and return the remedy."""
     seen = await managed.service.task(task.id)
     assert seen.status is TaskStatus.FAILED
     (row,) = (one for one in seen.steps if one.status is StepStatus.FAILED)
@@ -208,7 +214,10 @@ async def remedy_of_the_failure(managed: ManagedCluster, task: Task, pinned: str
 
 
 async def an_archived_setting(managed: ManagedCluster, before: dict[str, Any]) -> None:
-    """OpenSearch 3 does not know a setting of OpenSearch 2. Archived settings prevent all changes of settings."""
+    """Verify that the upgrade removed a setting that OpenSearch 3 no longer supports.
+
+    An archived setting would block all further settings updates.
+    """
     say("---- no_archived_settings ----")
     task = (await managed.service.tasks(managed.cluster_id)).items[0]
     assert f"{UNKNOWN_LATER}=" in (task.fail_message or ""), "the task lists the value that it has removed"
@@ -253,7 +262,7 @@ async def test_an_archived_setting_of_an_index_is_removed() -> None:
 
 
 async def test_a_runbook_is_followed_and_an_old_index_becomes_read_only() -> None:
-    """A transient setting hides the one that the runbook needs, and each node has a shard without a replica."""
+    """A transient setting overrides the one that the runbook needs, and each node has a shard without a replica."""
     target, last = "elasticsearch:8.19.21", "elasticsearch:9.2.8"
     async with real_cluster("elasticsearch:7.17.29") as real, managed_cluster(real) as managed:
         for ask in (*filled("bad", shards=3), *filled("pair", shards=2, replicas=1)):
@@ -282,7 +291,7 @@ async def test_a_runbook_is_followed_and_an_old_index_becomes_read_only() -> Non
 
 
 async def test_the_runbook_of_a_downtime_is_followed() -> None:
-    """A transient setting hides a persistent one, with which no shard would start after the stop."""
+    """A transient setting overrides a persistent one that would prevent all shard allocation after the restart."""
     async with real_cluster(_SOURCE, count=2) as real, managed_cluster(real) as managed:
         for ask in (*filled("bad", shards=2), *filled("pair", shards=2, replicas=1)):
             await managed.rest(*ask)
@@ -326,7 +335,7 @@ async def do_by_hand(managed: ManagedCluster, action: Action, target: str) -> No
 
 
 async def install(managed: ManagedCluster, name: str, reference: str) -> None:
-    """Do what a package manager does."""
+    """Stop the node, install the given version and start it again, as a package manager would."""
     node = next(one for one in managed.real.nodes if one.name == name)
     await managed.real.stop(node)
     await change_stopped(managed.real, node, reference)
@@ -342,7 +351,7 @@ async def change_stopped(real: RealCluster, node: Node, reference: str) -> None:
 
 
 async def test_elasticsearch() -> None:
-    """A closed index does not move on 6.8, and OpenSearch 2 cannot open an index of 6.8."""
+    """Elasticsearch 6.8 cannot relocate a closed index, and OpenSearch 2 cannot open an index created by 6.8."""
     async with real_cluster("elasticsearch:6.8.23") as real, managed_cluster(real) as managed:
         for name in ("old", "shut"):
             await managed.rest(*new_index(name, replicas=1))
@@ -388,7 +397,7 @@ async def an_index_from_two_majors_back(managed: ManagedCluster) -> None:
     assert {one.subject for one in found} == {"old", "shut"}
     assert all("6.8.23" in one.evidence for one in found)
     assert all("`shardlift reindex " in one.remedy and f"DELETE {one.subject}" in one.remedy for one in found)
-    # tests/long/engines/test_reindexing.py runs this command's work. Here, a person copies the index.
+    # tests/long/engines/test_reindexing.py covers this command. Here, the index is copied manually.
     kept = (await managed.rest("GET", "/old/_doc/1"))["_source"]
     await managed.rest(*new_index("new", replicas=1))
     await managed.rest("PUT", "/new/_doc/1", kept)

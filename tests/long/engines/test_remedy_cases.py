@@ -1,4 +1,4 @@
-"""Each way out of a finding is sent as it is printed. Then finding and trouble are gone, and nothing is lost."""
+"""Tests that each printed remedy, sent verbatim, clears the finding and its cause without unannounced data loss."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ _HOPS = {
     OPENSEARCH: ("opensearch:2.19.4", "opensearch:3.4.0"),
     ELASTICSEARCH: ("elasticsearch:8.19.21", "elasticsearch:9.2.8"),
 }
-_NODE_LIMIT = 8  # in the files, where no request can remove it
+_NODE_LIMIT = 8  # set in the configuration files, so no request can remove it
 _BLOCKS = ("metadata", "read_only", "read")
 
 
@@ -41,7 +41,7 @@ async def boot(real: RealCluster) -> None:
         lines = [
             f"node.attr.rack: {'r2' if node.name == THIRD else 'r1'}",
             f"{ALLOCATION}.total_shards_per_node: {_NODE_LIMIT}",
-            "cluster.indices.tombstones.size: 1",  # the cluster remembers only the last index that it has deleted
+            "cluster.indices.tombstones.size: 1",  # remember only the most recently deleted index
         ]
         if real.image.engine == ELASTICSEARCH:
             tier = "warm" if node.name == THIRD else "hot"
@@ -60,7 +60,7 @@ async def managed(request: pytest.FixtureRequest) -> AsyncIterator[ManagedCluste
 
 
 async def reset(managed: ManagedCluster) -> None:
-    """Leave nothing of an earlier case, even of one that has failed."""
+    """Remove all state left by the previous test case, even if it failed."""
     for node in managed.real.nodes:
         if await managed.real.driver.process(node) is None:
             await managed.real.start(node)
@@ -80,7 +80,7 @@ async def findings(managed: ManagedCluster, case: Case) -> list[Finding]:
         image = replace(image, version=Version(image.version.major + 1, 0, 0))
     if case.asked == "rebuild":
         seen, bodies = await managed.real.engine.observe(), {}
-        with suppress(EngineError):  # a block forbids it
+        with suppress(EngineError):  # an index block can deny the read
             bodies = {one.name: await managed.real.engine.indices.read(one.name) for one in seen.indices}
         found = plan_rebuilds(seen, image, bodies).findings
     else:
@@ -90,7 +90,10 @@ async def findings(managed: ManagedCluster, case: Case) -> list[Finding]:
 
 
 async def follow(managed: ManagedCluster, case: Case, number: int) -> list[Way]:
-    """Cause the finding, and go one of its ways out. Return all that have a request."""
+    """Trigger the finding, then apply and verify one option of its remedy.
+
+    Return all options that change the cluster.
+    """
     await reset(managed)
     for ask in case.cause:
         await managed.rest(*ask)
@@ -149,11 +152,11 @@ async def test_a_limit_in_the_files_is_overridden(managed: ManagedCluster) -> No
 
 async def test_the_engine_answers_each_question_that_a_remedy_names(managed: ManagedCluster) -> None:
     await reset(managed)
-    for ask in (*filled(replicas=2), index_settings("bad", {"number_of_replicas": 3})):  # something to explain
+    for ask in (*filled(replicas=2), index_settings("bad", {"number_of_replicas": 3})):  # unassigned shard to explain
         await managed.rest(*ask)
     asked = [path for path in fixed_questions() if not path.startswith(NOT_IN_THE_ARCHIVES)]
     assert len(asked) > 10
-    as_json = [f"{path}{'&' if '?' in path else '?'}format=json" for path in asked]  # our client reads nothing else
+    as_json = [f"{path}{'&' if '?' in path else '?'}format=json" for path in asked]  # the client only parses JSON
     assert [path for path in as_json if await troubles.refuses(managed, "GET", path)] == []
     await managed.rest("POST", "/_cluster/reroute?dry_run=true")
 

@@ -1,4 +1,4 @@
-"""Three real nodes that each use their own directory as the snapshot repository."""
+"""Test of snapshot repository verification on three real nodes that do not share the repository directory."""
 
 from __future__ import annotations
 

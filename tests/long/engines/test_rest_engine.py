@@ -1,4 +1,4 @@
-"""The REST engine against real nodes."""
+"""Tests of the REST engine client against real nodes."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ async def _observes(cluster: RealCluster) -> None:
     assert indices["books"].created_by is EngineKind.OPENSEARCH
     books = [copy for copy in seen.shards if copy.index == "books"]
     assert len(books) == 4
-    # The engine measures sizes every 10 s, so a size may be old.
+    # The engine refreshes sizes every 10 s, so a size can be stale.
     assert [copy for copy in books if copy.state is not CopyState.STARTED or copy.size_bytes is None] == []
     assert {copy.node for copy in seen.shards} <= {node.name for node in cluster.nodes}
     assert [copy.node for copy in seen.shards if copy.index == "pinned"] == ["test-1"]
@@ -77,7 +77,10 @@ async def _observes(cluster: RealCluster) -> None:
 
 
 def _complete_beside_nodes(seen: Observation) -> None:
-    """Assert the other answers that rules need. None would mean that the engine refused the call."""
+    """Assert that the observation has the remaining data that rules need.
+
+    None means that the engine rejected a call.
+    """
     assert (seen.running_snapshots, seen.snapshotted, seen.backups) == (0, frozenset(), {})
     assert (seen.running_work, seen.dangling, seen.leaving) == ((), (), frozenset())
     assert seen.settings.effective("cluster.routing.allocation.disk.watermark.low")
@@ -111,7 +114,7 @@ async def _with_sizes(
 
 
 async def _retains(cluster: RealCluster) -> None:
-    """Read how many operations each copy would miss. The result depends on the engine's timers."""
+    """Verify the reported number of operations that each copy lags behind. Exact values depend on engine timers."""
     for node in cluster.nodes:
         held = {
             copy.group for copy in await cluster.engine.shards() if copy.node == node.name and copy.index == "books"
@@ -180,7 +183,7 @@ async def _hands_mastership_over(cluster: RealCluster) -> None:
 
 
 async def _sees_a_restart(cluster: RealCluster) -> None:
-    """The first node stops. The client asks the others, and the node returns with a new ephemeral id."""
+    """Verify that the client fails over when the first node stops, and sees a new ephemeral ID when it rejoins."""
     engine, node = cluster.engine, cluster.nodes[0]
     old = next(seen for seen in await engine.nodes() if seen.name == node.name)
     await engine.flush()
@@ -200,7 +203,7 @@ async def _sees_a_restart(cluster: RealCluster) -> None:
 
 
 async def _elected_instead_of(before: str, engine: RestEngine) -> str:
-    """Return the next master. The old one steps down a moment after its exclusion."""
+    """Wait for a new master and return its name. The old master steps down shortly after its exclusion."""
 
     async def read() -> str | None:
         now = await engine.elected()
@@ -219,7 +222,7 @@ async def _unassigned(engine: RestEngine) -> list[ShardCopy]:
 
 
 async def _until(read: Callable[[], Awaitable[T | None]]) -> T:
-    """Call `read` less and less often until it finds something, and return that."""
+    """Call `read` with exponential backoff until it returns a truthy value, and return that value."""
     pause_s = 0.05
     async with asyncio.timeout(60):
         while True:

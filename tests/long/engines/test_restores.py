@@ -1,4 +1,4 @@
-"""`snapshot restore` on a secured node of each engine, with the roles that `cluster role` prints."""
+"""Tests of `snapshot restore` on a secured node of each engine, with the roles that `cluster role` prints."""
 
 from __future__ import annotations
 
@@ -23,12 +23,15 @@ def _with_repository(node: SecuredNode) -> None:
     (file,) = (one for one in (node.home / "config").glob("*search.yml"))
     (node.home / "snapshots").mkdir()
     file.write_text(f"{file.read_text()}path.repo: [{node.home / 'snapshots'}]\n")
-    if (roles := node.home / "config" / "roles.yml").exists():  # a role in a file would hide the printed one
+    if (roles := node.home / "config" / "roles.yml").exists():  # a file-based role would override the printed one
         roles.write_text("")
 
 
 def _fill(cluster: SecuredCluster) -> None:
-    """Take the snapshot, write one more book, and leave only a slow, read-only repository, as a new cluster has."""
+    """Take a snapshot, index one more document, and re-register the repository as throttled and read-only.
+
+    A replacement cluster would also have read-only access.
+    """
     place = {"location": str(cluster.nodes[0].home / "snapshots")}
     slow = place | {"readonly": True, "max_restore_bytes_per_sec": "10kb"}
     body = {"settings": {"number_of_replicas": 0}, "mappings": {"enabled": False}}
@@ -59,7 +62,7 @@ def _paste(cluster: SecuredCluster, printed: str) -> None:
 def test_a_restore_needs_the_printed_roles_and_outlives_its_command(
     shardlift, monkeypatch, fast_home: Path, reference: str, target: str
 ) -> None:
-    """At first, the login has the strongest printed role that does not allow it."""
+    """The account starts with the most privileged printed role that does not allow a restore."""
     engine = reference.partition(":")[0]
     with secured_cluster(reference, count=1, upgrades=True, before_start=_with_repository) as cluster:
 

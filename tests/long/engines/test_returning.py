@@ -1,4 +1,4 @@
-"""Copies that could not return, and what appears during a task, on three real nodes that a person works on."""
+"""Tests of shard reassignment and unexpected cluster changes during manual tasks on three real nodes."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ _WAIT_S = 400
 
 @dataclass
 class Adopted:
-    """The cluster as Shardlift has adopted it. The test is the person who works on its hosts."""
+    """An adopted cluster on whose hosts the test performs the operator's manual steps."""
 
     managed: ManagedCluster
     cluster_id: str
@@ -50,7 +50,7 @@ class Adopted:
                 await driving
 
     async def says(self, task: Task, *words: str) -> str:
-        """Wait until the running task says all these words, and return what it says."""
+        """Wait until the running task's status message contains all the given phrases, and return the message."""
         last = ""
         async with asyncio.timeout(_WAIT_S):
             while True:
@@ -138,7 +138,10 @@ async def a_restart_with_surprises(cluster: Adopted) -> None:
 
 
 async def a_new_index_without_replicas(cluster: Adopted, task: Task, name: str) -> None:
-    """The index is pinned to the node at first, so that the test sees the task wait."""
+    """Verify that a new index without replicas moves off the node before the node stops.
+
+    The index is initially pinned to the node, so that the test can observe the task waiting.
+    """
     managed = cluster.managed
     await cluster.says(task, f"you: on {name}")
     await managed.rest(*new_index("alerts", shards=2, **{PIN: name}))
@@ -150,7 +153,7 @@ async def a_new_index_without_replicas(cluster: Adopted, task: Task, name: str) 
 
 
 async def another_address(cluster: Adopted, node: Node) -> str:
-    """Start the node at an address that is free, and return that."""
+    """Start the node on an unused IP address, and return that address."""
     real = cluster.managed.real
     ((address, _, _),) = await real.driver.allocate(1, frozenset(one.address for one in real.nodes))
     lines = real.yml(node).read_text("utf-8").splitlines(keepends=True)
@@ -161,7 +164,7 @@ async def another_address(cluster: Adopted, node: Node) -> str:
 
 
 async def a_member_at_another_address(cluster: Adopted) -> None:
-    """It has moved before its turn. The failure says to adopt the cluster again, and then to retry."""
+    """Verify that a task fails if another node's address has changed, and succeeds after a new adoption and a retry."""
     managed, (first, moved, _) = cluster.managed, cluster.managed.real.nodes
     task = await managed.service.move(RestartRequest(cluster.cluster_id, "node", first.name, Policy(by_hand=True)))
     await managed.real.stop(moved)
@@ -212,7 +215,10 @@ async def a_canary_that_keeps_replicas_away(cluster: Adopted) -> None:
 
 
 async def no_version_holds_a_primary_with_segment_replication(managed: ManagedCluster, canary: str) -> None:
-    """Its replica is on an older node. Only the exclusion keeps it off the canary."""
+    """Assert that only the exclusion keeps a segment replication primary off the canary.
+
+    The engine's version check allows the move, although the replica is on an older node.
+    """
     (primary,) = (copy["node"] for copy in await managed.copies("segments") if copy["prirep"] == "p")
     (verdict,) = await managed.real.engine.try_moves((Move("segments", 0, primary, canary),))
     assert {one.decider for one in verdict.decisions if one.verdict == "NO"} == {"filter"}

@@ -1,6 +1,6 @@
-"""The printed roles on secured clusters, against each call that Shardlift makes with them.
+"""Tests that the printed roles permit every API call that Shardlift makes on a secured cluster.
 
-`unit/engine/test_answers.py` makes sure that the scenes send each call of `engine/`, and with which login.
+`unit/engine/test_answers.py` verifies that the scenes cover every call in `engine/`, and which account sends it.
 """
 
 from __future__ import annotations

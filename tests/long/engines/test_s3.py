@@ -1,4 +1,4 @@
-"""A real node with the real S3 plugin is upgraded and rolled back, and its repository is rotated and restored."""
+"""Tests of upgrade, rollback, repository rotation and restore on a real node with the S3 plugin."""
 
 from __future__ import annotations
 
@@ -45,7 +45,10 @@ class Node:
         return output
 
     def take_snapshot(self, name: str) -> None:
-        """Use the cluster as an adopted one. For a local cluster, this command would register a directory."""
+        """Take a snapshot through the adopted cluster.
+
+        For a local cluster, this command would register a file system repository.
+        """
         printed(self.home / "adopted", f"snapshot create small --name {name}")
 
     def restore(self, snapshot: str) -> list[str]:
@@ -53,7 +56,7 @@ class Node:
         return texts(self.client, f"{snapshot}-books")
 
     def upgrade_and_roll_back(self) -> str:
-        """Take a snapshot with each version. Return the output of the rollback."""
+        """Upgrade and roll back, taking a snapshot on each version. Return the output of the rollback."""
         self.take_snapshot("before")
         self.run(f"upgrade small --to {NEW} --downtime --backup-check --watch")
         assert self.client.get("/_cat/plugins?h=component,version").text.split() == ["repository-s3", "3.8.0"]
@@ -76,7 +79,7 @@ class Node:
         return {name: one["settings"] for name, one in self.client.get("/_snapshot").json().items()}
 
     def store_keys(self) -> None:
-        """Add the keys to the keystore, and reload it."""
+        """Add the S3 keys to the keystore, and reload the secure settings."""
         (keystore,) = (self.home / "nodes").glob("*/*/config/opensearch.keystore")
         before = keystore.stat()
         subprocess.run(
@@ -136,7 +139,7 @@ def test_snapshots_with_keys_in_the_keystore(node: Node) -> None:
 
 
 def test_keys_in_the_repository_settings_survive_a_rollback_and_a_rotation(node: Node) -> None:
-    """No response shows the keys. The repository passes its verification only if it still has them."""
+    """The API never returns the keys, so repository verification is used to prove that they are still set."""
     assert node.client.put("/_snapshot/shardlift", json={"type": "s3", "settings": _SETTINGS}).is_server_error
     node.client.delete("/_snapshot/shardlift").raise_for_status()
     node.register("shardlift", _SETTINGS | s3.KEYS)

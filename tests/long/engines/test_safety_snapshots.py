@@ -1,4 +1,4 @@
-"""A restore tolerates a failed safety snapshot only if the shard itself is unreadable, and then reports the index."""
+"""Tests that a restore tolerates a failed safety snapshot only for an unreadable shard, and reports the index."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def backups() -> Iterator[Path]:
 
 
 def damage(file: Path) -> None:
-    """Change one byte in place."""
+    """Invert one byte in the middle of the file."""
     with file.open("r+b") as opened:
         opened.seek(file.stat().st_size // 2)
         (byte,) = opened.read(1)

@@ -1,6 +1,6 @@
-"""The scenarios of `scenarios.py` on real nodes.
+"""Tests that run the scenarios of `scenarios.py` on real nodes.
 
-`tests/flows/simulator/test_scenarios_sim.py` expects the same results.
+`tests/flows/simulator/test_scenarios_sim.py` expects the same results from the simulator.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ _DOCUMENTS = 150
 
 
 class RealOperator:
-    """An operator with the cluster's REST API and the hosts' files."""
+    """A scenario operator that acts on a real cluster through its REST API and configuration files."""
 
     def __init__(self, managed: ManagedCluster) -> None:
         self._managed = managed

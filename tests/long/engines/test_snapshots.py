@@ -1,4 +1,4 @@
-"""The unmodified SDK takes a snapshot of real nodes, and then requests an upgrade that needs one."""
+"""Test that the unmodified SDK can take a snapshot of real nodes and then start an upgrade that requires one."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def error_of(call: Callable[[], object]) -> str:
 
 
 def snapshot_and_upgrade(css: CssClient, stage: Stage) -> Any:
-    """Take a snapshot before the upgrade, as careful automation does. Return the task."""
+    """Take a snapshot and start the upgrade through the SDK, and return the task."""
     cluster_id = stage.cluster.id
     body = UpgradingTheKernelBody(stage.target.id, "cross", indices_backup_check=True, agency="css_agency")
     upgrade = UpgradeCoreRequest(cluster_id, "all", body)

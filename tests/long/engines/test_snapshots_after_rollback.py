@@ -1,4 +1,7 @@
-"""A real node with delayed state recovery is upgraded and rolled back. Its snapshots restore only after a rotation."""
+"""Tests that snapshots taken after a rollback can be restored only once the repository is rotated.
+
+They upgrade and roll back a real node with delayed state recovery.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +25,7 @@ def failure(home: Path, line: str) -> str:
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("registered", ["before", "after"])
 def test_settings_are_restored_and_rotation_gives_a_restorable_snapshot(registered: str) -> None:
-    """`registered`: whether the repository is registered before or after the upgrade."""
+    """`registered` selects whether the repository is registered before or after the upgrade."""
     with real_home() as home:
         linked_images(home, OLD, NEW)
 

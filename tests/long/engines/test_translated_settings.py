@@ -1,4 +1,4 @@
-"""A real node starts with the translation of a file that has the settings which only the older release knows."""
+"""Tests that a real node starts with a translated configuration that originally had obsolete settings."""
 
 from __future__ import annotations
 

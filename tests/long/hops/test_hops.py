@@ -1,4 +1,4 @@
-"""Real nodes go through each hop between releases, and one cluster goes from Elasticsearch 6.8 to OpenSearch 3.4."""
+"""Tests of each upgrade hop on real nodes, and of the whole path from Elasticsearch 6.8 to OpenSearch 3.4."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ ES_819, ES_9 = (f"elasticsearch:{version}" for version in ("8.19.21", "9.5.3"))
 OS_1, OS_2, OS_3 = (f"opensearch:{version}" for version in ("1.3.20", "2.19.4", "3.4.0"))
 HOPS = ((ES_68, ES_710), (ES_717, ES_8), (ES_819, ES_9), (ES_710, OS_1), (OS_1, OS_2), (OS_2, OS_3))
 WAY = (ES_68, ES_710, OS_1, OS_2, OS_3)
-REFUSED = 3  # the exit code if nothing began
+REFUSED = 3  # exit code when nothing was started
 
 _LOOK_S = 10.0
 _PAGE = 1000
@@ -74,7 +74,7 @@ async def test_one_cluster_from_6_8_to_3_4() -> None:
 
 
 async def test_old_indices_are_rebuilt_between_two_hops() -> None:
-    """Elasticsearch 7.17 to 9.5: Shardlift rebuilds the indices from 7.x on 8.19. These engines have no `_reindex`."""
+    """Upgrading Elasticsearch 7.17 to 9.5 rebuilds the 7.x indices on 8.19. These builds have no `_reindex` API."""
     way = (ES_717, ES_819, ES_9)
     async with loaded_cluster(ess(3), zones=("zone-a",), way=way) as real:
         home, name = real.stage.settings.home, real.stage.cluster.name
@@ -96,7 +96,7 @@ async def test_old_indices_are_rebuilt_between_two_hops() -> None:
 
 
 async def test_an_index_that_nobody_writes_to_needs_no_rebuild() -> None:
-    """Elasticsearch 9 opens indices of 7.x if 8.19 has blocked writes to them."""
+    """Elasticsearch 9 can open 7.x indices if a write block was added on 8.19."""
     way = (ES_717, ES_819, ES_9)
     async with loaded_cluster(ess(3), zones=("zone-a",), way=way) as real:
         service, cluster_id = real.stage.service, real.stage.cluster.id
@@ -129,7 +129,7 @@ async def follow_upgrade_path(real: LoadedCluster) -> UpgradePath:
     """Start the upgrade path with the command line, and rebuild indices when it waits. Return the path."""
     home, name = real.stage.settings.home, real.stage.cluster.name
     via = [word for image in WAY[1:-1] for word in ("--via", image)]
-    # Without a terminal, nobody can approve, so the command only shows the hops.
+    # Without a terminal, the command cannot prompt for confirmation, so it only lists the hops.
     code, shown, errors = await command(home, "upgrade", name, "--to", WAY[-1], *via)
     say(f"{shown}\n{errors}")
     assert code == REFUSED
@@ -171,7 +171,7 @@ async def until_it_waits(real: LoadedCluster) -> UpgradePath:
     """Wait until the upgrade path ends, or waits for rebuilt indices. No hop may fail."""
     service = real.stage.service
     mark: int | None = None
-    while True:  # the test has a time limit
+    while True:  # bounded by the test timeout
         upgrade_path = await service.upgrade_paths.newest(await real.now())
         waits = upgrade_path.waiting_for or ""
         assert not upgrade_path.waits or upgrade_path.waits.kind is not WaitKind.HOP_FAILED, waits
@@ -204,7 +204,7 @@ async def rebuild(real: LoadedCluster, alias: str, old: str, new: str) -> None:
     actions = [{"add": {"index": index, "alias": alias, "is_write_index": writes}} for index, writes in both]
     await real.rest("POST", "/_aliases", {"actions": actions})
     copied, news = 0, -1
-    for _ in range(_ROUNDS_MAX):  # a running write may still reach the old index
+    for _ in range(_ROUNDS_MAX):  # an in-flight write can still reach the old index
         news = await copy_missing(real, old, new)
         copied += news
         if not news:
@@ -215,7 +215,7 @@ async def rebuild(real: LoadedCluster, alias: str, old: str, new: str) -> None:
 
 
 async def copy_missing(real: LoadedCluster, old: str, new: str) -> int:
-    """Copy the documents that the new index lacks. Return their number."""
+    """Copy the documents that are missing from the new index, and return how many were copied."""
     await real.rest("POST", f"/{old}/_refresh")
     page = await real.rest("POST", f"/{old}/_search?scroll=1m", {"size": _PAGE, "sort": ["_doc"]})
     count = 0
@@ -227,7 +227,7 @@ async def copy_missing(real: LoadedCluster, old: str, new: str) -> int:
 
 
 async def created(real: LoadedCluster, index: str, hits: Sequence[dict[str, Any]]) -> int:
-    """Create the documents that are missing, and return their number. Existing ones are newer, or the same."""
+    """Bulk-create documents, and return how many were new. Existing documents are identical or newer, so they stay."""
     lines = [line for hit in hits for line in ({"create": {"_id": hit["_id"]}}, hit["_source"])]
     body = "".join(f"{json.dumps(line)}\n" for line in lines).encode()
     answer = await real.client.call(Call("POST", f"/{index}/_bulk", body, content_type="application/x-ndjson"))

@@ -1,7 +1,7 @@
-"""The host agent on a real host: what it reports, what survives a lost host, and one sentence for each failure.
+"""Tests of the host agent on a real host: inspection, recovery from host failures, and error messages.
 
-The installed engine is a small program (`real_hosts/fake_engine.py`). The packages that the agent installs are real,
-and so are the engines that it rehearses.
+The installed engine is a fake (`fake_engine.py`). The packages that the agent installs and the engines that it
+rehearses are real.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from tests.support.remedies.reading import commands
 
 SOURCE = "/etc/apt/sources.list.d/local.list"
 UNIT, PACKAGE, OLD, NEW = "opensearch.service", "opensearch", "2.19.4", "3.4.0"
-# Old packages look for other words before they add their demo configuration, because the keys are nested.
+# The keys are nested, so old packages miss them when deciding whether to add their demo configuration.
 CONFIGURATION = b"""\
 # someone's comment
 cluster.name: alone
@@ -106,24 +106,24 @@ time.sleep(600)
 
 
 def use_source(folder: str) -> str:
-    """Return the command that lets apt use another repository below /srv/share."""
+    """Return a shell command that points apt at a different repository under /srv/share."""
     return f"sudo sed -i 's,share/[^ ]*,share/{folder}/,' {SOURCE} && sudo apt-get -qq update\n"
 
 
 @pytest.fixture(scope="module")
 def host(rack: Rack) -> Iterator[Rack]:
-    """The rack, whose h1 has a stopped OpenSearch with a configuration that someone wrote."""
+    """The test hosts, with a stopped and manually configured OpenSearch on h1."""
     rack.renew("h1")
     rack.boot("h1")
     rack.run("h1", use_source(fakes().name) + INSTALL + use_source("repo") + CONFIGURE, CONFIGURATION)
     yield rack
-    rack.renew("h1")  # the last test takes rights from `ops`
+    rack.renew("h1")  # the last test revokes sudo permissions from `ops`
     rack.boot("h1")
 
 
 @pytest.fixture
 async def agent(host: Rack) -> AsyncIterator[HostAgent]:
-    host.run("h1", "sudo rm -rf /var/lib/opensearch/nodes")  # no real engine can read the metadata of the fake one
+    host.run("h1", "sudo rm -rf /var/lib/opensearch/nodes")  # a real engine cannot read the fake engine's metadata
     hosts = SshHosts(SshLogin(), config=str(host.home / "ssh_config"))
     yield HostAgent(hosts.host("h1"))
     await hosts.close()
@@ -131,12 +131,12 @@ async def agent(host: Rack) -> AsyncIterator[HostAgent]:
 
 async def reach(agent: HostAgent, *states: UnitState) -> None:
     async with asyncio.timeout(300):
-        while (await agent.process(UNIT)).state not in states:  # noqa: ASYNC110  # it happens on another machine
+        while (await agent.process(UNIT)).state not in states:  # noqa: ASYNC110  # polls a remote host
             await asyncio.sleep(0.5)
 
 
 async def ended(agent: HostAgent, key: str) -> Installation:
-    """Return the installation once it no longer runs. The host may be silent for a while."""
+    """Wait for the installation to finish and return its result, retrying while the host is unreachable."""
     async with asyncio.timeout(300):
         while True:
             try:
@@ -161,12 +161,15 @@ async def install(agent: HostAgent, key: str, version: str) -> None:
 
 
 def cause(rehearsal: Rehearsal) -> str | None:
-    """Return why the copy did not start, None if it did."""
+    """Return the cause of a failed rehearsal, or None if it succeeded."""
     return None if rehearsal.starts else rehearsal.cause
 
 
 async def options(agent: HostAgent, version: str) -> dict[str, bytes]:
-    """Return the jvm.options that Shardlift would write. The package has edited the old ones, so it keeps them."""
+    """Return the jvm.options that Shardlift would write.
+
+    The package's scripts edited the old file, so the package manager would not replace it.
+    """
     packaged = await agent.packaged(UNIT, PACKAGE, version, "jvm.options")
     assert packaged is not None
     return {"jvm.options": packaged}
@@ -223,7 +226,7 @@ async def test_it_kills_an_engine_that_systemd_would_start_again(agent, host):
 async def test_a_rehearsal_says_whether_the_node_would_start(agent, host):
     await agent.stage(PACKAGE, NEW)
     new = await options(agent, NEW)
-    host.run("h1", "sudo rm -f /etc/opensearch/opensearch.keystore")  # the small program has written only its header
+    host.run("h1", "sudo rm -f /etc/opensearch/opensearch.keystore")  # the fake engine wrote only a header
     assert cause(await agent.rehearse(UNIT, PACKAGE, NEW, new)) is None
     wrong = {"opensearch.yml": CONFIGURATION + b"\npath.dta: /srv\n"}
     failed = await agent.rehearse(UNIT, PACKAGE, NEW, new | wrong)
@@ -249,7 +252,7 @@ async def test_a_node_whose_cache_is_larger_than_the_system_disk_passes_its_rehe
 
 async def test_a_rehearsal_counts_until_a_file_changes(agent, host):
     async def counts_still() -> bool:
-        """Rehearse as a check does, and return whether no copy had to start."""
+        """Run a rehearsal as a check would, and return whether an earlier result was reused."""
         await agent.stage(PACKAGE, NEW)
         rehearsal = await agent.rehearse(UNIT, PACKAGE, NEW, await options(agent, NEW))
         await agent.tidy("no-task")
@@ -272,7 +275,7 @@ async def test_a_rehearsal_counts_until_a_file_changes(agent, host):
 
 
 async def test_a_rehearsal_meets_the_sandbox_of_the_new_package(agent, host):
-    """From 3.0 on, the unit lets a node write only to a few folders. The old unit allows all."""
+    """Since 3.0, the systemd unit restricts writes to a few directories. The old unit has no such restriction."""
     move = "sudo install -d -o opensearch {0} && sudo sed -i 's,data: [^,]*,data: {0},' /etc/opensearch/opensearch.yml"
     host.run("h1", move.format("/usr/local/data"))
     await agent.stage(PACKAGE, NEW)
@@ -287,7 +290,7 @@ async def test_a_rehearsal_meets_the_sandbox_of_the_new_package(agent, host):
 
 
 async def test_the_engine_gets_no_rights_of_root_from_a_rehearsal(agent, host):
-    """Elasticsearch's user can write the file with the environment of its unit."""
+    """The Elasticsearch user can write its unit's environment file, so root must not use that environment."""
     environment = "LD_DEBUG=statistics\\nLD_DEBUG_OUTPUT=/dev/shm/of\\n"
     host.run("h1", f"printf '{environment}' | sudo tee -a /etc/default/opensearch")
     assert cause(await agent.rehearse(UNIT, PACKAGE, OLD, {})) is None
@@ -334,7 +337,7 @@ async def test_after_a_power_cut_the_engine_waits_until_the_installation_is_repe
     host.kill("h1")
     host.boot("h1")
     host.run("h1", "until systemctl is-system-running | grep -q 'running\\|degraded'; do sleep 0.2; done")
-    with suppress(HostUnreachableError):  # the connection from before the power cut
+    with suppress(HostUnreachableError):  # the connection predates the power loss
         await agent.process(UNIT)
     assert (await agent.process(UNIT)).state is UnitState.STOPPED, "it is enabled, but its files are incomplete"
     assert (await agent.installing("task-2")).state is JobState.INTERRUPTED
@@ -497,7 +500,7 @@ async def test_sudo_needs_no_terminal_after_the_printed_line(agent, host):
 
 
 async def test_one_line_in_the_sudoers_file_is_enough(agent, host):
-    """Last, because it takes the general right to use sudo from `ops`."""
+    """Must be the last test on h1, because it revokes unrestricted sudo access from `ops`."""
     host.run("h1", f"sudo sh -c 'cat >{AGENT} && chmod 755 {AGENT}'", program())
     host.run("h1", f"echo 'ops ALL=(root) NOPASSWD: {AGENT}' | sudo tee /etc/sudoers.d/ops")
     assert (await agent.installed(UNIT)).package == PACKAGE

@@ -1,4 +1,4 @@
-"""The application works during and after an upgrade of the full packages, after a rejection, and after a disaster."""
+"""Tests that an application works through an upgrade of the full packages, a rejection and disaster recovery."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def start_through_sdk(home: Path) -> None:
     credentials = BasicCredentials(keys["ak"], keys["sk"], keys["project_id"])
     sdk = v1.CssClient.new_builder().with_credentials(credentials).with_endpoint(url).build()
     cluster = json.loads(command(home, "cluster", "show", "books", "--json"))["cluster_id"]
-    image = f"opensearch:{TARGET}"  # the catalogue does not have it
+    image = f"opensearch:{TARGET}"  # not in the catalog
     body = {"target_image_id": image, "upgrade_type": "cross", "agency": "a", "indices_backup_check": True}
     assert sdk.upgrade_core(v1.UpgradeCoreRequest(cluster, "all", body)).status_code == 200
 

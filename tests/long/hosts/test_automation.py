@@ -1,4 +1,4 @@
-"""Upgrades of real hosts that CI jobs and playbooks drive, without a server."""
+"""Tests of upgrades that CI jobs and playbooks run on real hosts, without a server."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def test_sigterm_and_a_timeout_in_this_sub_step_leave_no_node_down(
 def test_sigterm_brings_back_a_node_that_a_killed_command_has_stopped(
     rack: Rack, tmp_path: Path, fast_home: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The repeated shutdown starts with an empty progress, as if the node were still running."""
+    """The repeated shutdown starts with no recorded progress, as if the node were still running."""
     books = create_fake_cluster(rack, tmp_path)
     log_in(books, monkeypatch)
     adopt(books, fast_home)

@@ -1,4 +1,4 @@
-"""Whole clusters, upgraded by a script that pastes each printed line on its host, under a client."""
+"""Tests of manual upgrades under client load, in which a script runs each printed command on its host."""
 
 from __future__ import annotations
 
@@ -26,12 +26,15 @@ from tests.support.real_hosts.upgrades import (
     versions_of,
 )
 
-# As people read it on a terminal.
+# Matches the instructions in the terminal output.
 _PRINTED = re.compile(r"on (\w+), .*?run `(.+?)`(?:;|\.|$)", re.MULTILINE)
 
 
 async def paste_all(books: Books, target: str, home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Run what Shardlift prints, and nothing else. Each host has the package source already."""
+    """Upgrade the cluster using only the commands that Shardlift prints.
+
+    The package repository is already configured on each host.
+    """
     add_java_option(books)
     books.call("PUT", "/books?wait_for_active_shards=all", {"settings": {"number_of_replicas": 1}}).raise_for_status()
     log_in(books, monkeypatch)
@@ -49,7 +52,7 @@ async def paste_all(books: Books, target: str, home: Path, monkeypatch: pytest.M
                     for name, line in _PRINTED.findall(text):
                         if name not in done:
                             print(name, line)
-                            # dnf asks whether to go on.
+                            # dnf prompts for confirmation.
                             await asyncio.to_thread(books.rack.run, name, line, b"y\n" * 9)
                             done.add(name)
                 await asyncio.sleep(0.5)

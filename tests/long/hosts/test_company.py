@@ -1,4 +1,4 @@
-"""Real nodes of a cluster as a company has it change their hosts and zones, through the SDK of CSS, under a client."""
+"""Tests that move nodes of a production-like cluster between hosts and zones, using the CSS SDK under load."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ class Company:
     server: Server
 
     def call(self, method: str, path: str, body: object = None) -> httpx.Response:
-        """Ask any node that answers."""
+        """Send a request to the first available node."""
         for host in reversed(ALL_HOSTS):
             with suppress(httpx.TransportError):
                 if (answer := self.books.call(method, path, body, host=host)).status_code != 503:
@@ -54,7 +54,7 @@ class Company:
         return httpx.Response(503, request=httpx.Request(method, path))
 
     def places(self) -> dict[str, tuple[str, str]]:
-        """Return host and rack of each node, as the cluster says."""
+        """Return the host and rack of each node, as reported by the cluster."""
         nodes = self.call("GET", "/_nodes").json()["nodes"].values()
         return {one["name"]: (_HOST_AT[one["ip"]], one["attributes"]["rack"]) for one in nodes}
 
@@ -66,7 +66,7 @@ class Company:
         return self.books.rack.run(host, "sudo cat /etc/opensearch/opensearch.yml").splitlines()
 
     async def green(self) -> None:
-        """Wait for three nodes with all copies, and find all documents that were there in the beginning."""
+        """Wait until the cluster is green with three nodes, and assert that no initial documents were lost."""
         health = "/_cluster/health?wait_for_status=green&wait_for_nodes=3&timeout=2s"
         async with asyncio.timeout(600):
             while not (await asyncio.to_thread(self.call, "GET", health)).is_success:  # noqa: ASYNC110
@@ -112,7 +112,7 @@ class Company:
 
     @asynccontextmanager
     async def creating_indices(self) -> AsyncIterator[None]:
-        """Create an index every few seconds, as rollovers do. The cluster refuses none of them."""
+        """Create an index every few seconds during the block, as rollovers do, and assert that none is rejected."""
         answers = []
 
         async def create() -> None:
@@ -156,7 +156,7 @@ def company(tmp_path: Path, fast_home: Path, monkeypatch: pytest.MonkeyPatch) ->
 
 
 async def test_nodes_change_hosts_and_zones_without_help(company: Company) -> None:
-    """One cluster goes through all of it, because to create it takes as long as two moves."""
+    """All scenarios share one cluster, because creating it takes as long as two moves."""
     for part in (check_foresees, zone_a_becomes_c, all_hosts_reboot, spread_over_three, abort_in_a_move, dead_host):
         print("====", part.__name__)
         await part(company)
@@ -236,7 +236,10 @@ async def spread_over_three(company: Company) -> None:
 
 
 async def abort_in_a_move(company: Company) -> None:
-    """Two nodes are to move. The first one is away at the abort, so it arrives. The host of the second is as before."""
+    """Abort a two-node migration while the first node is down.
+
+    The first node must complete its move, and the target host of the second must be unchanged.
+    """
     rack, before = company.books.rack, company.places()
     company.offer(h1="e", h2="f")
     bare = {host: rack.run(host, _BARE) for host in ("h1", "h2")}

@@ -1,4 +1,4 @@
-"""Comparisons on real hosts: OpenSearch 2.19.4 with 3.4.0, and Elasticsearch 7.17 with 8.19.0."""
+"""Tests of version comparisons on real hosts: OpenSearch 2.19.4 with 3.4.0, and Elasticsearch 7.17 with 8.19.0."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ from tests.support.real_hosts.small import TARGETS, open_small_books
 from tests.support.real_hosts.upgrades import UPGRADE_S, adopt, log_in, nothing_left, refused
 
 Shop = Callable[[str], Books]
-# What the engines were seen to answer differently: the change, and words of its finding.
+# Observed differences between the versions: the change type, and a phrase from its finding.
 DIFFERENCES = {
     "opensearch": [
         ("order", "a factor of 0.45"),
@@ -67,7 +67,7 @@ GET shop/_search
 """
 _REPOSITORY = f"sudo find {BACKUPS} -printf '%p %T@\\n' -type f -exec sha256sum {{}} + | sort"
 _SANDBOX = "/var/lib/shardlift-host/sandbox"
-# What the engine's user can do in the namespaces of the sandbox. h2 is a host of the rack.
+# Probes what the engine's user can do inside the sandbox's namespaces. h2 is another test host.
 _ABILITIES = f"""
 sudo nsenter -t $(systemctl show -p MainPID --value shardlift-sandbox-node) -n -m \\
     setpriv --reuid opensearch --regid opensearch --init-groups bash -c '
@@ -81,7 +81,7 @@ sudo stat -c '%U %G %a' /var/lib/opensearch {_SANDBOX}/data1
 
 @pytest.fixture
 def shop_of(rack: Rack, fast_home: Path, monkeypatch: pytest.MonkeyPatch) -> Shop:
-    """Takes an engine, and returns one node of it with the data. Its login has the printed role, and no more."""
+    """A factory for an adopted single-node cluster with test data. Its account has only the printed role."""
 
     def adopted(engine: str) -> Books:
         books = open_small_books(rack, engine, 1, role_of(EngineKind(engine), samples=True))
@@ -258,7 +258,7 @@ def test_what_cannot_work_is_refused_before_anything_starts(
 def test_a_node_from_an_archive_is_compared_with_its_own_plugin(
     rack: Rack, fast_home: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Elasticsearch 8.19.0 with 9.2.4, on one of three nodes."""
+    """Compare Elasticsearch 8.19.0 with 9.2.4 on one of three nodes."""
     books = open_archive_books(rack)
     shop.fill(books, 500)
     log_in(books, monkeypatch)

@@ -1,4 +1,4 @@
-"""A comparison as the gate for an application's upgrade. The upgraded node confirms each finding."""
+"""Tests that use a comparison as an upgrade gate, and confirm each finding on the upgraded node."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def breaking(found: dict) -> list[tuple]:
 
 
 def observe(books: Books, *, fixed: bool) -> dict[str, object]:
-    """Return what each feature does on the node itself."""
+    """Exercise each application feature directly on the node, and return the results by feature."""
 
     def result(path: str, body: object) -> object:
         response = books.call("POST", f"/{path}", body).json()
@@ -59,7 +59,7 @@ def observe(books: Books, *, fixed: bool) -> dict[str, object]:
 
 
 def top_scores(app: Application) -> dict[int, object]:
-    """By the line of the fixed query file."""
+    """Return the top score of each query in the corrected query file, keyed by line number."""
     lines = features.query_file(fixed=True).splitlines()
     responses = {at + 1: app.admin(lines[at], json.loads(lines[at + 1])) for at in range(0, len(lines), 2)}
     return {line: one.get("hits", {}).get("max_score") for line, one in responses.items()}
@@ -75,7 +75,10 @@ def reserve_logs_for_data_streams(rack: Rack) -> None:
 
 
 def assert_special_queries_match(app: Application) -> None:
-    """A generated query that the engine rejects, or that matches nothing, would silently test nothing."""
+    """Assert that the generated queries for special field types match documents.
+
+    A query that is rejected or matches nothing would silently test nothing.
+    """
     matching = set()
     for index in ("logs-forum-eu", "pictures"):
         described = Described(index, {}, app.admin(f"GET {index}")[index]["mappings"])

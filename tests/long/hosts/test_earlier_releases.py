@@ -1,4 +1,4 @@
-"""Updating Shardlift strands no node: it finishes the work of earlier releases, and uses their installed agents.
+"""Tests that the current release finishes the tasks of earlier releases and works with their host agents.
 
 The earlier releases and the hosts are real. The engine is fake.
 """
@@ -84,7 +84,10 @@ class Site:
         return [int(self.books.rack.run(host, show)) for host in self.books.hosts]
 
     def assert_finished(self, version: str, *, after_recovery: bool = False) -> None:
-        """`after_recovery`: an earlier revert or rollback has set files aside, which stay after the next upgrade."""
+        """Assert that the cluster is healthy on the given version and that the hosts are clean.
+
+        `after_recovery` allows files set aside by an earlier revert or rollback, which remain after the next upgrade.
+        """
         books = self.books
         asyncio.run(nothing_left(books.rack, books.hosts, recovered=after_recovery or version == VERSION))
         assert versions_of(books) == [version] * len(books.hosts)
@@ -104,7 +107,7 @@ def create_site(rack: Rack, tmp_path: Path, fast_home: Path, monkeypatch: pytest
     def create(commit: str = "1f3a1b29", kind: str = "deb", count: int = 3) -> Site:
         books = create_fake_cluster(rack, tmp_path, kind, count, prepare=ADD_FOREIGN_FILES + MOUNT_REPOSITORY)
         log_in(books, monkeypatch)
-        monkeypatch.setenv("SHARDLIFT_CLUSTER_LEASE_S", "60")  # a busy machine stops processes for seconds
+        monkeypatch.setenv("SHARDLIFT_CLUSTER_LEASE_S", "60")  # a busy machine can stall processes for seconds
         return Site(books, EarlierRelease(commit, fast_home), cleanup)
 
     with ExitStack() as cleanup:
@@ -117,7 +120,7 @@ def test_rollback_data_is_restored(create_site: CreateSite, commit: str, kind: s
     site = create_site(commit, kind, count=1)
     if kind == "archive":
         archive = fakes() / archive_name("opensearch", TARGET)
-        if commit == "1f3a1b29":  # that release can install only an uncompressed one
+        if commit == "1f3a1b29":  # that release only installs uncompressed archives
             (tmp_path / archive.stem).write_bytes(gzip.decompress(archive.read_bytes()))
             archive = tmp_path / archive.stem
         site.earlier.run("image", "add", str(archive))
@@ -232,7 +235,7 @@ def test_a_node_is_emptied_only_after_the_agent_update(create_site: CreateSite, 
     operator, pids = site.update_shardlift(agent=False), site.list_pids()
     replace = ("replace", "books", "h2", "--watch")
     assert _UPDATE in operator.run(*replace, code=3)
-    if commit == "3e474f9c":  # it cannot save rollback data
+    if commit == "3e474f9c":  # that release cannot save rollback data
         assert _UPDATE in operator.run(*_DOWNTIME, "--no-rehearse", code=3)  # a rehearsal would leave its digest
     assert site.list_pids() == pids
     site.update_agent()

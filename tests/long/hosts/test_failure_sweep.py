@@ -1,4 +1,4 @@
-"""Each agent call of a full-cluster restart upgrade and of a rejection fails in turn (`real_hosts/sweep.py`)."""
+"""Tests that fail each agent call of a full-cluster restart upgrade and of a rejection (see `sweep.py`)."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ class DowntimeSweep(HostSweep):
     node_count = 1
 
     def prepare(self) -> None:
-        """The cluster is ready as it is."""
+        """Do nothing, because the cluster needs no preparation."""
 
 
 class RejectionSweep(HostSweep):
@@ -76,7 +76,7 @@ def test_no_failed_agent_call_strands_a_node(
 ) -> None:
     books = create_fake_cluster(rack, tmp_path, count=kind.node_count, prepare=ADD_FOREIGN_FILES + MOUNT_REPOSITORY)
     log_in(books, monkeypatch)
-    monkeypatch.setenv("SHARDLIFT_CLUSTER_LEASE_S", "60")  # a busy machine stops processes for seconds
+    monkeypatch.setenv("SHARDLIFT_CLUSTER_LEASE_S", "60")  # a busy machine can stall processes for seconds
     server = Server(fast_home)
     server.start()
     try:

@@ -1,6 +1,6 @@
-"""What happens to hosts during an upgrade: a version that does not start, lost power and networks, and Puppet.
+"""Tests of host failures during an upgrade: failed starts, power loss, network loss and Puppet interference.
 
-The engines are small programs (`tests/support/real_hosts/fake_engine.py`), because none of these tests is about them.
+They use the fake engine (`tests/support/real_hosts/fake_engine.py`), because none depends on engine behavior.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ _INSTALLING = """
 timeout 20 sh -c 'until test -e /etc/systemd/system/opensearch.service.d/shardlift-installs.conf; do sleep 0.05; done'
 true
 """
-# The new version refuses the last line of this configuration, so Shardlift removes it.
+# The new version rejects the last line of this configuration, so Shardlift removes it.
 _PUPPET = """
 set -e
 echo 'gateway.recover_after_nodes: 1' | sudo tee -a /etc/opensearch/opensearch.yml
@@ -57,7 +57,7 @@ sudo systemctl start puppet-starts puppet-writes
 async def test_a_node_that_fails_gets_its_old_version_again(
     fake_books: Books, fast_home: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A drop-in keeps the new version from starting. The rehearsal runs no such commands, so it does not see that."""
+    """A systemd drop-in prevents the new version from starting. The rehearsal misses it, as it skips ExecStartPre."""
     books, server = fake_books, Server(fast_home)
     for name in HOSTS:
         books.rack.run(name, _ONLY_OLD)
@@ -99,7 +99,7 @@ async def test_lost_power_lost_networks_and_a_wrong_clock_only_delay_the_upgrade
 
     def lose_other_hosts(name: str) -> None:
         rack.part(name)
-        time.sleep(30)  # its node has started by then, and finds no other
+        time.sleep(30)  # long enough for the node to start and find no peers
         rack.join(name)
 
     log_in(books, monkeypatch)
@@ -138,7 +138,7 @@ async def test_lost_power_lost_networks_and_a_wrong_clock_only_delay_the_upgrade
 async def test_a_program_may_start_the_engine_at_any_time_but_not_rewrite_its_configuration(
     fake_books: Books, fast_home: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """On each host, one unit starts the engine again at once, and another one writes back its own configuration."""
+    """On each host, one systemd unit restarts the engine immediately, and another overwrites its configuration."""
     books, rack, server = fake_books, fake_books.rack, Server(fast_home)
     for name in HOSTS:
         rack.run(name, _PUPPET)
@@ -165,7 +165,7 @@ async def test_a_program_may_start_the_engine_at_any_time_but_not_rewrite_its_co
 async def test_a_stranger_finishes_the_node_while_shardlift_is_lost(
     fake_books: Books, fast_home: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The server dies when the package is installed. The stranger knows only what the drop-in says."""
+    """The server crashes after installing the package. The operator follows only the notes in the systemd drop-in."""
     books, rack, points = fake_books, fake_books.rack, fast_home / "crashes.json"
     await asyncio.to_thread(points.write_text, json.dumps([["acted", name, 7] for name in HOSTS]))
     log_in(books, monkeypatch)

@@ -1,4 +1,7 @@
-"""`cluster adopt --here`: a user with sudo upgrades the deb on their own machine. `make bundle` must have run."""
+"""Test of `cluster adopt --here`, in which a user with sudo upgrades the deb package on the local machine.
+
+Run `make bundle` first.
+"""
 
 from __future__ import annotations
 

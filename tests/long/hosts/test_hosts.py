@@ -1,4 +1,4 @@
-"""The test hosts are what other tests rely on: servers with SSH, and a secured cluster."""
+"""Sanity checks for the test hosts that other tests rely on: SSH access and a secured cluster."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A host without the programs of a task is found before a node stops. The engine is `real_hosts/fake_engine.py`."""
+"""Tests that missing host programs are detected before any node stops, using the fake engine."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.support.real_hosts.packages import fakes
 from tests.support.real_hosts.rack import Rack, temporary_rack
 from tests.support.real_hosts.upgrades import start_times, versions_of
 
-# The hosts cannot reach Debian, so the program goes into a repository on the host.
+# The hosts cannot reach Debian's mirrors, so cpio is repackaged into a local repository.
 _UNINSTALL_CPIO = """
 set -e
 mkdir -p /srv/extra/cpio/DEBIAN && cd /srv/extra

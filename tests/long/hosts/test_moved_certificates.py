@@ -1,4 +1,4 @@
-"""Real nodes of Elasticsearch move to other hosts, with certificates that nobody can read without a password."""
+"""Tests that move real Elasticsearch nodes with password-protected certificates to other hosts."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from tests.support.real_hosts.upgrades import adopt, ended, log_in, nothing_left
 
 _CERTS = "/etc/elasticsearch/certs"
 _SOURCE = "echo 'deb [trusted=yes] file:/srv/share/repo-elastic ./' | sudo tee /etc/apt/sources.list.d/elastic.list"
-# As Elasticsearch sets it up at its first start: the password of http.p12 is in the keystore.
+# Matches Elasticsearch's auto-configuration, which stores the password of http.p12 in the keystore.
 _WITH_STORE = f"""
 set -e
 sudo install -g elasticsearch -m 660 /dev/stdin {_CERTS}/http.p12
@@ -36,7 +36,7 @@ _PROCESS = "systemctl show -p MainPID elasticsearch"
 
 
 def store_for(books: Books, host: str) -> bytes:
-    """Return the host's certificate with its key as PKCS#12."""
+    """Return the host's certificate and private key in PKCS#12 format."""
     folder = books.ca.parent
     key = load_pem_private_key((folder / f"{host}.key").read_bytes(), None)
     own, authority = (x509.load_pem_x509_certificate(file.read_bytes()) for file in (folder / f"{host}.pem", books.ca))
@@ -48,7 +48,7 @@ def put(rack: Rack, host: str, file: str, content: bytes) -> None:
 
 
 def make_spare(books: Books, host: str) -> None:
-    """Give the host an empty disk, with Elastic's source and its certificate for the transport layer."""
+    """Reset the host's disk, then add Elastic's package repository and the host's transport certificate."""
     books.rack.renew(host)
     books.rack.boot(host)
     books.rack.run(host, _SOURCE)
@@ -74,11 +74,11 @@ async def test_a_node_with_http_p12_moves_once_its_new_host_has_the_right_one(
     try:
         server.start()
         adopt(books, fast_home)
-        # The node would take its own file along, and the running node shows what is in it.
+        # The move would copy the node's own file, whose certificate can be read from the running node.
         says = refused(fast_home, *move, "--check")
         print(says)
         assert f"http.p12 is valid for {address('h2')}, but not for {address(SPARE)}" in " ".join(says.split())
-        # Only a copy of the node can show that this one is wrong.
+        # Only a rehearsal can detect that this certificate is invalid.
         put(rack, SPARE, "http.p12", store_for(books, "h3"))
         assert f"cannot read {_CERTS}/http.p12" in command(fast_home, *move, "--check", "--json")
         urls = {name: f"https://{address(name)}:9200" for name in (*HOSTS, SPARE)}
@@ -97,7 +97,7 @@ async def test_a_node_with_http_p12_moves_once_its_new_host_has_the_right_one(
         own = [f"{_CERTS}/{file}" for file in ("http.p12", "node.pem", "node.key")]
         assert_same(old, all_of(rack, SPARE, "elasticsearch"), own=own)
 
-        # From dnf to apt, and the file with the password of the keystore comes along.
+        # Move from a dnf host to an apt host. The keystore password file is copied too.
         make_spare(books, "h2")
         words = ("replace", "books", "h1", "--with", "h2", "--json")
         task = await ended(fast_home, server, json.loads(command(fast_home, *words))["task_id"])

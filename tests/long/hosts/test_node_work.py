@@ -1,4 +1,4 @@
-"""Real nodes are restarted, patched, replaced and moved over SSH, one after the other, while a client works."""
+"""Test that restarts, patches, replaces and moves real nodes over SSH, under client load."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from tests.support.real_hosts.books import HOSTS, SPARE, Books
 from tests.support.real_hosts.rack import Rack, address
 from tests.support.real_hosts.upgrades import adopt, ended, log_in, logs, nothing_left, renew
 
-# A new configuration: each node gets its zone.
+# A patch script that assigns a zone to each node.
 _ZONES = """#!/bin/sh
 case $SHARDLIFT_NODE in h1) zone=a ;; h2) zone=b ;; *) zone=c ;; esac
 echo "node.attr.zone: $zone" | sudo tee -a /etc/opensearch/opensearch.yml
@@ -28,7 +28,7 @@ echo "node.attr.zone: $zone" | sudo tee -a /etc/opensearch/opensearch.yml
 
 
 def change_zones(home: Path, server_url: str, source: str, target: str) -> None:
-    """Ask for it as automation that was written for CSS does."""
+    """Request a zone migration through the CSS SDK, as existing CSS automation would."""
     keys = json.loads(command(home, "credentials", "--json"))
     credentials = BasicCredentials(keys["ak"], keys["sk"], keys["project_id"])
     client = CssClient.new_builder().with_credentials(credentials).with_endpoint(server_url).build()
@@ -38,7 +38,7 @@ def change_zones(home: Path, server_url: str, source: str, target: str) -> None:
 
 
 def listens(host: str) -> bool:
-    """Whether a node runs on this host. Its kernel answers, however busy the engine is."""
+    """Return whether the host's transport port accepts connections. The kernel responds even if the engine is busy."""
     try:
         socket.create_connection((address(host), 9300), 1).close()
     except OSError:
@@ -48,7 +48,7 @@ def listens(host: str) -> bool:
 
 @asynccontextmanager
 async def majority_watched() -> AsyncIterator[None]:
-    """Assert that one of the three masters was away at times, and never two."""
+    """Assert that during the block, one of the three masters was sometimes down, but never two."""
     counts = set[int]()
 
     async def watch() -> None:
@@ -87,7 +87,7 @@ async def test_the_work_of_a_year(books: Books, rack: Rack, fast_home: Path, mon
             assert (await done("restart", "books"))["bytes_moved"] > 0, "the copies of `single` leave each node first"
             await done("restart", "books", "--run", str(script))
             await done("restart", "books", "--reboot", "--node", "h1")
-            adopt(books, fast_home)  # from now on, Shardlift knows the zones
+            adopt(books, fast_home)  # adopt again to pick up the zones
             await done("replace", "books", "h3")
             await done("replace", "books", "h2", "--with", SPARE)
             await nothing_left(rack)

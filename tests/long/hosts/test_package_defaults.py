@@ -1,4 +1,4 @@
-"""Real engines, installed and configured as the vendors' manuals describe, need no manual step."""
+"""Tests that engines installed according to the vendors' documentation need no manual steps."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ sudo chgrp -R elasticsearch /etc/elasticsearch
 sudo sed -i 's/^#ES_JAVA_OPTS=/ES_JAVA_OPTS="{_FLAG} -Dbooks.mark=own"/' /etc/default/elasticsearch
 sudo systemctl enable -q --now --no-block elasticsearch
 """
-# The copy logs its JVM arguments, and then the heap that the JVM reports.
+# The rehearsal node logs its JVM arguments and the heap size that the JVM reports.
 _READ_LOG_OF_COPY = """
 log=/var/lib/shardlift-host/rehearsal/out
 until grep -qs 'heap size' $log || test -e /tmp/checked; do sleep 0.5; done

@@ -1,4 +1,4 @@
-"""Another program takes the package lock after all checks have passed. The agent waits two minutes for it."""
+"""Tests in which another program takes the package lock after the checks. The agent waits two minutes for it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Installing a vendor's release loses none of the operator's files and settings. No node runs here."""
+"""Tests that installing a vendor package preserves the operator's files and settings. No node is started."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ class Host:
         self.run(f"apt-get -qq update && apt-get -qqy install {package}={version}")
 
     async def install(self, package: str, version: str) -> None:
-        """Install a version as a task does. The version that the host had first restores the backup."""
+        """Install a version as a task would. Installing the host's original version restores the backup."""
         unit = f"{package}.service"
         if "tar" not in await self.agent.staged(package, version):
             await self.agent.stage(package, version)
@@ -109,7 +109,7 @@ async def test_the_security_configuration_of_opensearch_1_is_set_aside(host: Hos
 
 
 async def test_a_removed_plugin_stays_removed_where_the_engine_user_owns_the_programs(host: Host) -> None:
-    """dpkg keeps the owner of existing directories, and creates the plugin's directory for root."""
+    """dpkg keeps the owner of existing directories, but creates the plugin's directory as root."""
     host.install_manually("deb", "opensearch", "2.11.1", build_early_packages().name)
     host.run(f"rm -r {_HOME}/plugins/opensearch-security")
     await host.install("opensearch", "2.13.0")
@@ -136,7 +136,7 @@ async def test_a_plugin_of_root_is_upgraded_where_the_engine_user_owns_the_progr
     ids=["as-packaged", "no-setgid", "owned-by-engine"],
 )
 async def test_the_engine_can_use_its_keystore_after_an_upgrade(host: Host, change: str) -> None:
-    """The package converts the keystore as root, with the real tool."""
+    """The package script converts the keystore as root, using the real elasticsearch-keystore tool."""
     host.install_manually("deb", "elasticsearch", ELASTICSEARCH_7, elastic_7_debs().name, elastic_debs().name)
     host.run(f"echo secret | {_TOOL} add -x bootstrap.password; {change}")
     show_owner = f"stat -c '%n %U:%G %a' {_KEYSTORE}*"
@@ -162,7 +162,7 @@ async def test_removing_elasticsearch_from_a_spare_host_keeps_its_account_and_lo
 
 @pytest.mark.parametrize("placement", ["ln -s", "mv"], ids=["side-by-side", "in-place"])
 async def test_a_new_archive_gets_the_selinux_labels_of_the_old_one(host: Host, placement: str) -> None:
-    """The labels are real extended attributes, but the test hosts enforce no policy."""
+    """The SELinux labels are real extended attributes, but the test hosts enforce no policy."""
     host.run(f"""
         useradd --system --user-group opensearch
         cd /srv && tar --no-same-owner -xf share/{fakes().name}/{archive_name("opensearch", "2.19.4")}

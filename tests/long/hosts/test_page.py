@@ -1,4 +1,4 @@
-"""A person adds a secured cluster on real hosts, and upgrades it over SSH, with nothing but the page."""
+"""Test that adopts a secured cluster on real hosts and upgrades it over SSH, using only the web UI."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def test_an_upgrade_over_ssh_by_clicks(
         see("Preparing books")
         press(page, "Stop")
         see("aborted the operation")
-        with ThreadPoolExecutor() as aside:  # the browser has the event loop of this thread
+        with ThreadPoolExecutor() as aside:  # Playwright is using this thread's event loop
             aside.submit(asyncio.run, nothing_left(books.rack)).result()
         press(page, "Back")
         press(page, "Start the upgrade")

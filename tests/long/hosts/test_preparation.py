@@ -1,4 +1,4 @@
-"""Real hosts whose rehearsal takes three minutes, and the Python SDK with its default time limit."""
+"""Test of the Python SDK's default timeout against real hosts whose rehearsal takes three minutes."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.support.real_hosts.books import HOSTS, Books
 from tests.support.real_hosts.upgrades import adopt, ended, log_in, nothing_left, refused, versions_of
 
 _TARGET = "opensearch:3.4.0"
-# Only the copy of a node has these Java options.
+# Only a rehearsal node has these Java options.
 _SLOW = """
 echo 'case $OPENSEARCH_JAVA_OPTS in *-AlwaysPreTouch*) unset BASH_ENV; sleep 150 ;; esac' | sudo tee /etc/slow.sh
 sudo mkdir -p /etc/systemd/system/opensearch.service.d

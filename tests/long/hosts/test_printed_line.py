@@ -1,4 +1,4 @@
-"""The line that `--by-hand` prints, on a host with a package that behaves like the vendor's. Its engine is a fake."""
+"""Tests of the commands that `--by-hand` prints, using a package that mimics the vendor's but has a fake engine."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The rehearsal with the metadata of real nodes: OpenSearch 2.19.4 to 3.4.0, and Elasticsearch 7.17 to 8.19.0."""
+"""Tests of rehearsals with real node metadata: OpenSearch 2.19.4 to 3.4.0, and Elasticsearch 7.17 to 8.19.0."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ from tests.support.real_hosts.small import TARGETS, open_small_books
 from tests.support.real_hosts.upgrades import UPGRADE_S
 
 SmallBooks = Callable[[str, int], Books]
-# Fields that the old version accepts, and what the new one says about them.
+# Field mappings that only the old version accepts, and the new version's error messages.
 REFUSED = {
     "opensearch": ({"x" * 50_001: {"type": "keyword"}}, ["Name length (50001) exceeds the maximum allowed"]),
     "elasticsearch": ({"sent": {"type": "date", "format": "week_year"}}, ["[inbox/", "week_year"]),
 }
 _FILES = "sudo find /var/lib/{0}/nodes/0/_state {1} -type f -exec sha256sum {{}} + | sort; sudo ls -A /var/lib/{0}"
-# What the engine's user can do in the namespaces of the node, and in those of its copy. h2 is a host of the rack.
+# Probes what the engine's user can do in the namespaces of the node and of its rehearsal copy. h2 is another test host.
 _ABILITIES = f"""
 until copy=$(pgrep -o -u ENGINE -f '[E]node.name=rehearsal'); do sleep 0.1; done
 for pid in $(systemctl show -p MainPID --value ENGINE) $copy; do
@@ -58,7 +58,7 @@ sudo systemctl daemon-reload
 
 
 def rehearse(books: Books, home: Path) -> list[dict[str, str]]:
-    """Check with a rehearsal, and return its findings besides changes of files."""
+    """Run a check with a rehearsal, and return its findings, excluding notices of file changes."""
     output, errors = home / "output", home / "errors"
     for file in (output, errors):
         file.unlink(missing_ok=True)
@@ -76,7 +76,7 @@ def add_refused_index(books: Books) -> None:
 
 
 def good_start(books: Books) -> str:
-    """Return when the last copy that counts has started."""
+    """Return the timestamp of the last successful rehearsal."""
     return books.rack.run("h1", f"stat -c %y /run/shardlift-rehearsed-{books.engine}.service")
 
 
@@ -117,7 +117,7 @@ def test_a_lone_master_finds_refused_metadata_and_its_copy_touches_nothing(
 
 @asynccontextmanager
 async def one_start(books: Books) -> AsyncIterator[Callable[[], Awaitable[Rehearsal]]]:
-    """Yield a function that starts one copy of the first node with the target."""
+    """Yield a function that rehearses the target version once on the first node."""
     hosts = SshHosts(SshLogin(), config=str(books.rack.home / "ssh_config"))
     agent, release = HostAgent(hosts.host("h1")), TARGETS[books.engine].split(":")
     try:
@@ -128,7 +128,7 @@ async def one_start(books: Books) -> AsyncIterator[Callable[[], Awaitable[Rehear
 
 
 async def test_a_stray_file_in_a_second_data_folder_is_found(rack: Rack) -> None:
-    """Elasticsearch 8 moves what is in nodes/0, and refuses what it does not know."""
+    """Elasticsearch 8 moves the contents of nodes/0, and fails on unknown files."""
     books = open_small_books(rack, "elasticsearch", 1)
     rack.run("h1", _SECOND_PATH)
     async with one_start(books) as start:
@@ -138,7 +138,7 @@ async def test_a_stray_file_in_a_second_data_folder_is_found(rack: Rack) -> None
 
 
 async def test_the_copy_of_one_of_three_masters_needs_no_master(rack: Rack) -> None:
-    """Its good start no longer counts once the cluster has another index."""
+    """Creating an index invalidates the cached result of a successful rehearsal."""
     books = open_small_books(rack, "elasticsearch", 3)
     running = processes(books)
     async with one_start(books) as start:
@@ -151,7 +151,7 @@ async def test_the_copy_of_one_of_three_masters_needs_no_master(rack: Rack) -> N
 
 
 async def test_a_temporary_directory_inside_the_installation(rack: Rack) -> None:
-    """Elastic advises this one if /tmp is mounted noexec."""
+    """Elastic recommends this temporary directory if /tmp is mounted noexec."""
     books = open_small_books(rack, "elasticsearch", 1)
     rack.run("h1", _OWN_TEMPORARY_DIRECTORY)
     async with one_start(books) as start:

@@ -1,4 +1,4 @@
-"""A canary on a real host returns to its old package, while a client writes and searches."""
+"""Tests that a rejection reverts a canary on a real host to its old package, under client load."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ _COORDINATION = "/_cluster/state?filter_path=metadata.cluster_coordination"
 
 
 def until(home: Path, task_id: str, holds: Callable[[dict[str, Any]], object]) -> dict[str, Any]:
-    """Return the task once this holds for it, or once it has ended."""
+    """Poll the task until it satisfies the condition or ends, and return it."""
     end_s = time.monotonic() + UPGRADE_S
     while (task := shown(home, task_id)) is None or (task["status"] == "RUNNING" and not holds(task)):
         assert time.monotonic() < end_s, task and task["blocked_by"]
@@ -59,7 +59,8 @@ def elect(books: Books, name: str) -> None:
 async def reject(books: Books, home: Path, server: Server, points: Path | None = None) -> str:
     """Upgrade a canary, make it the elected master, and reject it. Return its name.
 
-    `points`: the file of a server that then dies after the effect of each sub-step, before it could record it.
+    `points` is the server's crash point file. If given, the server crashes after each sub-step takes effect, but before
+    it is recorded.
     """
     rack, engine = books.rack, books.engine
     words = ("upgrade", "books", "--to", TARGETS[engine], "--no-rehearse", "--json")
@@ -86,7 +87,10 @@ async def reject(books: Books, home: Path, server: Server, points: Path | None =
 async def test_a_rejected_canary_costs_no_request(
     small_books: Callable[[str, int], Books], fast_home: Path, monkeypatch: pytest.MonkeyPatch, engine: str
 ) -> None:
-    """OpenSearch has a plugin of its own, and its server is killed after each sub-step. All have initial masters."""
+    """The OpenSearch case adds a plugin and kills the server after each sub-step.
+
+    All nodes have initial masters set.
+    """
     books, points, crashes = small_books(engine, 3), fast_home / "crashes.json", engine == "opensearch"
     rack = books.rack
     add_java_option(books)
@@ -96,7 +100,7 @@ async def test_a_rejected_canary_costs_no_request(
     files, ids = {name: rack.run(name, _FILES.format(engine)) for name in books.hosts}, node_ids(books)
     books.call("PUT", "/books?wait_for_active_shards=all", {"settings": {"number_of_shards": 3}}).raise_for_status()
     points.write_text("[]")
-    monkeypatch.setenv("SHARDLIFT_CLUSTER_LEASE_S", "60")  # a busy machine stops processes for seconds
+    monkeypatch.setenv("SHARDLIFT_CLUSTER_LEASE_S", "60")  # a busy machine can stall processes for seconds
     server = RevivingServer(fast_home, points)
     try:
         server.start()

@@ -1,4 +1,4 @@
-"""The commands that findings print for a host run there as they stand. Then the finding and its trouble are gone."""
+"""Tests that the host commands in remedies run verbatim, and clear both the finding and its cause."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ sudo sed -i '/^path.logs/d; $a path.logs: /srv/own/logs' /etc/opensearch/opensea
 
 
 def remedies(home: Path, words: str, *asked: str) -> list[str]:
-    """Return the remedies of the findings that have these words."""
+    """Run a check, and return the remedies of the findings that contain the given phrase."""
     output = home / f"{uuid4()}.json"
     Shardlift(home, *asked, "--check", "--json", output=output, errors=home / "errors").wait(300)
     findings = json.loads(output.read_text())["findings"]

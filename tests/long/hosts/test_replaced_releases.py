@@ -1,4 +1,4 @@
-"""Tasks on hosts where another release was installed under the running node. The engine is fake."""
+"""Tests of tasks on hosts where the installed release differs from the running one, using the fake engine."""
 
 from __future__ import annotations
 
@@ -34,7 +34,10 @@ awk -v RS= -v ORS='\\n\\n' '!/Version: {VERSION}/' $source/Packages | sudo tee /
 
 
 def create_replaced_node(rack: Rack, directory: Path, kind: str = "deb", prepare: str = "") -> Books:
-    """One node with an index that is in no snapshot, so that an upgrade needs rollback data."""
+    """Create a single node whose installed release differs from the running one.
+
+    Its index is in no snapshot, so an upgrade needs rollback data.
+    """
     books = create_fake_cluster(rack, directory, kind, 1, prepare=prepare)
     books.call("PUT", "/books", {"settings": {"number_of_replicas": 0}}).raise_for_status()
     replace_release(books, "h1", kind)
@@ -105,7 +108,7 @@ def test_the_agent_and_the_wrong_rollback_data_of_an_earlier_release(
     books, earlier = create_replaced_node(rack, tmp_path), EarlierRelease("46806acb", fast_home)
     agent, operator = InstalledAgent(books), Operator(books, fast_home)
     log_in(books, monkeypatch)
-    monkeypatch.setenv("SHARDLIFT_CLUSTER_LEASE_S", "60")  # a busy machine stops processes for seconds
+    monkeypatch.setenv("SHARDLIFT_CLUSTER_LEASE_S", "60")  # a busy machine can stall processes for seconds
     agent.install(earlier.run("host", "agent"))
     separate = Operator(books, tmp_path / "separate")  # the earlier release could not open a migrated database
     separate.run(*agent.adoption)

@@ -1,4 +1,4 @@
-"""Nodes that get an empty disk or another host, over SSH. The engines are small programs."""
+"""Tests that replace a node's data directory or host over SSH, using the fake engine."""
 
 from __future__ import annotations
 
@@ -22,7 +22,8 @@ from tests.support.real_hosts.upgrades import RevivingServer, adopt, ended, log_
 
 __all__ = ["spare"]
 
-# The rehearsal runs no such commands, so it does not see that. Like a real node, it first writes the analyzer's state.
+# Makes the start fail in ExecStartPre, which the rehearsal skips. Like a real node, it first writes the Performance
+# Analyzer's state file.
 _REFUSES = """
 sudo mkdir -p /etc/systemd/system/opensearch.service.d
 printf '[Service]\\nExecStartPre=/bin/touch data/logging_enabled.conf\\nExecStartPre=/bin/false\\n' |
@@ -55,7 +56,7 @@ sudo find /etc/opensearch /etc/systemd/system/opensearch.service.d /var/lib/open
 
 
 def has_left(home: Path, task_id: str) -> bool:
-    """Whether the node has moved: the sub-step after that has begun."""
+    """Return whether the node has moved, which is the case once the next sub-step has started."""
     task = shown(home, task_id)
     return task is not None and task["steps"][SubStep.CONFIGURATION_RESTORATION]["status"] != "WAITING"
 
@@ -149,7 +150,7 @@ async def test_a_dead_host_is_replaced_and_a_host_may_die_when_its_node_has_left
         give_certificate(books, "h2")
         task_id = begin(fast_home, "replace", "books", "h3", "--with", "h2")
         async with asyncio.timeout(200):
-            while not await asyncio.to_thread(has_left, fast_home, task_id):  # noqa: ASYNC110  (nothing reports it)
+            while not await asyncio.to_thread(has_left, fast_home, task_id):  # noqa: ASYNC110  (no event to await)
                 await asyncio.sleep(0.2)
         rack.kill("h3")
         task = await ended(fast_home, server, task_id)
@@ -167,7 +168,7 @@ async def test_a_dead_host_is_replaced_and_a_host_may_die_when_its_node_has_left
 async def test_an_abort_leaves_the_other_host_as_it_was(
     spare: Books, fast_home: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The engine there ends at each start. So the node returns to its old host."""
+    """The engine fails to start on the target host, so the node returns to its old host."""
     books, rack, server = spare, spare.rack, Server(fast_home)
     give_certificate(books)
     rack.run(SPARE, _REFUSES)

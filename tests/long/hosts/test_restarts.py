@@ -1,6 +1,6 @@
-"""Rolling restarts of real hosts: a reboot, an operator's script, and what can go wrong with both.
+"""Tests of rolling restarts on real hosts with reboots and operator scripts, including their failures.
 
-The engines are small programs (`tests/support/real_hosts/fake_engine.py`).
+They use the fake engine (`tests/support/real_hosts/fake_engine.py`).
 """
 
 from __future__ import annotations
@@ -88,17 +88,17 @@ async def test_a_script_that_hangs_and_a_reboot_that_never_ends_stop_the_task_at
 
 
 async def reboots(home: Path, task_id: str) -> None:
-    """Wait until a host reboots."""
+    """Poll until the task is waiting for a host to reboot."""
 
     def waits(task: dict[str, Any] | None) -> bool:
         return task is not None and "the host to reboot" in json.dumps([step["progress"] for step in task["steps"]])
 
     async with asyncio.timeout(120):
-        while not waits(await asyncio.to_thread(shown, home, task_id)):  # noqa: ASYNC110  (nothing reports it)
+        while not waits(await asyncio.to_thread(shown, home, task_id)):  # noqa: ASYNC110  (no event to await)
             await asyncio.sleep(0.1)
 
 
-# Its command line is that of the real agent, which starts through `bin/opensearch-cli`.
+# Mimics the command line of the real Performance Analyzer agent, which starts through `bin/opensearch-cli`.
 _ANALYZER = """
 sudo ln -sf /bin/sh /usr/local/bin/java
 sudo mkdir -p /etc/systemd/system/opensearch-performance-analyzer.service.d

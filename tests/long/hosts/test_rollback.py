@@ -1,4 +1,4 @@
-"""Small clusters on real hosts are upgraded with a downtime, written to, and rolled back."""
+"""Tests that upgrade small clusters on real hosts with a full-cluster restart, write data, and roll back."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ from tests.support.real_hosts.upgrades import (
 
 SmallBooks = Callable[[str, int], Books]
 ROLLBACK = ("task", "rollback", "books", "--yes")
-# Package, hold, programs, plugins, configuration, keystore, environment and unit.
+# Lists the package, hold, binaries, plugins, configuration, keystore, environment and unit.
 _RELEASE = """sudo sh -c '
 dpkg-query -W -f "\\${Status} \\${Version}\\n" ENGINE; rpm -q ENGINE
 find /etc/ENGINE /usr/share/ENGINE ! -path "*/logs/*" -printf "%p %y\\n" | sort
@@ -47,7 +47,7 @@ until ls /var/lib/shardlift-kept/*/*.returning && pgrep -x dpkg; do sleep 0.05; 
 
 
 class Way:
-    """A cluster with documents and a snapshot, and all that it had then."""
+    """A cluster with documents and a snapshot, and a record of its initial state to compare after a rollback."""
 
     def __init__(self, books: Books, home: Path, shelves: Shelves) -> None:
         self.books, self.home, self.shelves = books, home, shelves
@@ -65,7 +65,7 @@ class Way:
         return "upgrade", "books", "--to", self.target, "--downtime", "--no-rehearse"
 
     def watch(self, *words: str, code: int = 0) -> str:
-        """Run a command to the end of its task, and return all that it has printed."""
+        """Run a CLI command to completion, assert its exit code, and return its output."""
         with tempfile.TemporaryDirectory() as folder:
             output = Path(folder) / "output"
             found = Shardlift(self.home, *words, output=output).wait(UPGRADE_S)
@@ -122,19 +122,19 @@ def tasks(home: Path) -> list[dict[str, Any]]:
 def test_two_nodes_of_opensearch_while_the_server_dies_after_each_sub_step(
     small_books: SmallBooks, fast_home: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """One host holds its package, and the other has no source: Shardlift sends both releases."""
+    """One host has a package hold. The other has no package repository, so Shardlift uploads both releases."""
     books, points = small_books("opensearch", 2), fast_home / "crashes.json"
     books.rack.run("h1", "sudo apt-mark hold opensearch")
     books.rack.run("h2", "sudo rm /etc/apt/sources.list.d/local.list && sudo apt-get update && sudo apt-get clean")
     add_java_option(books)
     points.write_text("[]")
-    monkeypatch.setenv("SHARDLIFT_CLUSTER_LEASE_S", "60")  # a busy machine stops processes for seconds
+    monkeypatch.setenv("SHARDLIFT_CLUSTER_LEASE_S", "60")  # a busy machine can stall processes for seconds
     server = RevivingServer(fast_home, points)
 
     def despite_kills(kind: TaskKind, *words: str) -> None:
         points.write_text(json.dumps([["acted", books.hosts[step % 2], step] for step in SubStep]))
         output = fast_home / f"{kind}.log"
-        Shardlift(fast_home, *words, output=output).wait(UPGRADE_S)  # the server may die before its answer
+        Shardlift(fast_home, *words, output=output).wait(UPGRADE_S)  # the server may die before responding
         task = asyncio.run(ended(fast_home, server, "books"))
         assert (task["kind"], task["status"]) == (kind, "SUCCESS"), f"{output.read_text()}{task['fail_message']}"
         assert json.loads(points.read_text()) == []
@@ -149,7 +149,7 @@ def test_two_nodes_of_opensearch_while_the_server_dies_after_each_sub_step(
             command(fast_home, "image", "add", str(books.rack.home / "share/repo/opensearch_2.19.4_amd64.deb"))
             despite_kills(TaskKind.UPGRADING, *way.upgrade)
             way.use_new_version()
-            books.rack.run("h1", "sudo rm /etc/apt/sources.list.d/local.list")  # the return needs no source
+            books.rack.run("h1", "sudo rm /etc/apt/sources.list.d/local.list")  # rollback needs no repository
             despite_kills(TaskKind.ROLLING_BACK, *ROLLBACK)
             way.assert_as_before()
             assert "it has already been rolled back" in way.watch(*ROLLBACK, code=3)
@@ -183,7 +183,7 @@ def test_one_node_of_opensearch_from_rpm_rolls_back_and_then_stays(small_books: 
 def test_one_node_of_elasticsearch_returns_by_itself_and_then_on_request(
     small_books: SmallBooks, fast_home: Path
 ) -> None:
-    """Elasticsearch 8 moves the data up, and only then refuses the mapping. 7.17 would not start on that folder."""
+    """Elasticsearch 8 migrates the data directory before it rejects the mapping, so 7.17 could not start on it."""
     books = small_books("elasticsearch", 1)
     mapping = {"properties": {"sent": {"type": "date", "format": "week_year"}}}
     books.call("PUT", "/inbox", {"settings": {"number_of_replicas": 0}, "mappings": mapping}).raise_for_status()

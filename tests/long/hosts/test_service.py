@@ -1,6 +1,6 @@
-"""The offline bundle and `shardlift service install` on a real host: tasks continue after every kind of restart.
+"""Tests of the offline bundle and `shardlift service install` on a real host, including restarts during tasks.
 
-`make bundle` must have made the bundle, because the hosts' network leads nowhere else.
+Run `make bundle` first, because the hosts have no internet access.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ sudo mv /var/lib/shardlift /var/lib/shardlift.old
 sudo shardlift restore /root/backup.tar
 sudo shardlift service install
 """
-# What the present run of the server has logged about tasks that it has taken over.
+# Prints the current server process's log lines about resumed tasks.
 _TASKS = (
     "sudo journalctl _SYSTEMD_INVOCATION_ID=$(systemctl show --value -p InvocationID shardlift) | grep 'task continues'"
 )
@@ -39,7 +39,7 @@ _TASKS = (
 
 @pytest.fixture(scope="module")
 def books(rack: Rack, tmp_path_factory: pytest.TempPathFactory) -> Books:
-    """The cluster, with small programs in the place of its engines. Its first host has the service, too."""
+    """A cluster of fake engines, whose first host also runs the Shardlift service."""
     bundle = max((PROJECT / "dist").glob("*.tar"), key=lambda file: file.stat().st_mtime)
     books = create_fake_cluster(rack, tmp_path_factory.mktemp("books"))
     rack.run(HOST, "tar x", bundle.read_bytes())
@@ -48,7 +48,7 @@ def books(rack: Rack, tmp_path_factory: pytest.TempPathFactory) -> Books:
 
 
 def ask(rack: Rack, *words: str) -> Any:
-    """Run a command as an administrator of the host, and return its answer."""
+    """Run a Shardlift command with sudo on the host, and return its parsed JSON output."""
     return json.loads(rack.run(HOST, f"sudo shardlift {' '.join(words)} --json"))
 
 
@@ -94,7 +94,7 @@ def until_continued(rack: Rack, task: str) -> None:
 
 
 def test_a_task_continues_after_a_restart_of_the_unit_and_of_the_machine(rack: Rack, books: Books) -> None:
-    # A simulated second takes a real one, so each node takes some ten seconds.
+    # The simulation runs in real time, so each node takes about ten seconds.
     ask(rack, "cluster create simulated --driver sim --image opensearch:2.19.4 --nodes 6 --speed 1 --project default")
     task = ask(rack, "upgrade simulated --to opensearch:3.4.0")["task_id"]
     for done, restart in enumerate((restart_unit, lose_power), start=1):
@@ -137,10 +137,13 @@ def lose_power(rack: Rack) -> None:
 
 
 def test_a_backup_becomes_the_home_of_the_service(rack: Rack, books: Books) -> None:
-    """With the commands of docs/production.md."""
+    """Uses the backup and restore commands from docs/production.md."""
 
     def known() -> tuple[Any, ...]:
-        """A backup has no simulated nodes, so nothing answers there afterwards."""
+        """Return the projects, clusters and credentials.
+
+        The live status of simulated clusters is omitted, because a backup does not include their nodes.
+        """
         clusters = [
             one | {"now": None} if one["driver"] == "sim" else one for one in ask(rack, "cluster list")["clusters"]
         ]

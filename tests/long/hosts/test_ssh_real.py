@@ -1,4 +1,4 @@
-"""Shardlift's SSH on real hosts: reboots, lost power, changed keys and the real sudo."""
+"""Tests of the SSH transport on real hosts: reboots, power loss, changed host keys and sudo."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ Connect = Callable[..., Host]
 
 @pytest.fixture
 async def connect(rack: Rack) -> AsyncIterator[Connect]:
-    """Open a connection of its own to a host. The options are those of the login."""
+    """A factory that opens a separate SSH connection to a host. Keyword arguments are passed to `SshLogin`."""
     opened: list[SshHosts] = []
 
     def connect(name: str, **login: str) -> Host:
@@ -33,7 +33,7 @@ async def connect(rack: Rack) -> AsyncIterator[Connect]:
 
 
 async def started(host: Host) -> asyncio.Task[Completed]:
-    """Start a command that would take long, and wait until it runs."""
+    """Start a long-running command, and wait until it is running."""
     command = asyncio.create_task(host.run(["sh", "-c", "touch /tmp/begun; sleep 1000"], timeout_s=TIME_S))
     while (await host.run(["rm", "/tmp/begun"], timeout_s=TIME_S)).code:  # noqa: ASYNC110  (another machine)
         await asyncio.sleep(0.1)
@@ -41,7 +41,7 @@ async def started(host: Host) -> asyncio.Task[Completed]:
 
 
 async def rebooted(host: Host) -> None:
-    """Wait until the host is back without the file /run/before."""
+    """Wait until the host is reachable and the marker file /run/before is gone."""
     async with asyncio.timeout(TIME_S):
         while True:
             with suppress(HostUnreachableError):
@@ -54,7 +54,7 @@ async def test_a_reboot_is_no_end_of_a_command(connect: Connect) -> None:
     host = connect("h1")
     assert (await host.as_root(["touch", "/run/before"], timeout_s=TIME_S)).code == 0
     command = await started(host)
-    with suppress(HostUnreachableError):  # the host may go down before it reports the end of this one
+    with suppress(HostUnreachableError):  # the host may go down before this command returns
         await host.as_root(["systemctl", "reboot", "--no-block"], timeout_s=TIME_S)
     with pytest.raises(HostUnreachableError):
         await command
@@ -92,7 +92,7 @@ async def test_a_changed_host_key_stops_new_connections(connect: Connect) -> Non
 
 async def test_the_real_sudo_with_right_wrong_and_missing_password(connect: Connect) -> None:
     host = connect("h1", user="opw", sudo_password="secret")
-    for data in (b"one", b"two\n"):  # sudo remembers the first password, and would pass the second one on
+    for data in (b"one", b"two\n"):  # with cached credentials, sudo would pass the password on as input
         assert (await host.as_root(["tee", "/root/file"], stdin=data, timeout_s=TIME_S)).stdout == data
     with pytest.raises(DriverError, match="sudo on h1 rejected the stored password"):
         await connect("h1", user="opw", sudo_password="wrong").as_root(["true"], timeout_s=TIME_S)

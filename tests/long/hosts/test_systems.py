@@ -1,4 +1,4 @@
-"""An upgrade and its rollback work on other systems than Debian 12. The engine is `real_hosts/fake_engine.py`."""
+"""Tests of upgrade and rollback on systems other than Debian 12, using the fake engine."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from tests.support.real_hosts.systems import build_debian_13, build_uutils_syste
 from tests.support.real_hosts.untidy import DATA, create_untidy_cluster
 from tests.support.real_hosts.upgrades import node_ids, versions_of
 
-# What these commands must print on each system.
+# The expected output of each command, by system.
 _SOFTWARE = {
     "debian-13": {"cat /etc/os-release": 'VERSION_ID="13"', "systemctl show -p Version": "=257", "apt -v": "apt 3."},
     "uutils": {"sudo --version 2>&1": "sudo-rs"}

@@ -1,4 +1,4 @@
-"""Secured clusters on real hosts, upgraded over SSH by dnf, apt and archive, while a client writes and searches."""
+"""Tests that upgrade secured clusters on real hosts over SSH with dnf, apt and archives, under client load."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ async def test_one_cluster_has_hosts_with_rpm_and_with_deb(
 async def test_elasticsearch_is_upgraded_by_dnf_and_apt(
     rack: Rack, tmp_path: Path, fast_home: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Its configuration belongs to root, and one keystore has a password. The packages try to restart each node."""
+    """Root owns the configuration, one keystore has a password, and the packages try to restart each node."""
     books, plugin = make_package_books(rack, tmp_path), f"archives/{ELASTICSEARCH_PLUGIN}-{TARGET}.zip"
     found = await upgraded(books, f"elasticsearch:{TARGET}", fast_home, monkeypatch, files=(plugin,))
     assert {name: host["kind"] for name, host in found.items()} == {"h1": "rpm", "h2": "deb", "h3": "deb"}
@@ -45,7 +45,7 @@ async def test_elasticsearch_is_upgraded_by_dnf_and_apt(
 
 
 async def test_a_cluster_is_upgraded_by_archive(rack: Rack, fast_home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """From a .tar.gz, with default options. The nodes have a plugin that the new archive lacks."""
+    """Upgrade from a .tar.gz with default options. The nodes have a plugin that the new archive lacks."""
     books = open_archive_books(rack)
     files = f"archives/{TARGET_ARCHIVE}", f"archives/{ELASTICSEARCH_PLUGIN}-{TARGET}.zip"
     await upgraded(books, f"elasticsearch:{TARGET}", fast_home, monkeypatch, files=files)
@@ -56,7 +56,7 @@ async def test_a_cluster_is_upgraded_by_archive(rack: Rack, fast_home: Path, mon
 def test_a_command_without_a_server_outlasts_a_database_that_hangs(
     rack: Rack, fast_home: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """While the hosts get their archives, nobody can write to the database for longer than a lease lasts."""
+    """While the archives are uploaded, the database stays locked for longer than the lease duration."""
     books = open_archive_books(rack)
     log_in(books, monkeypatch)
     for file in (TARGET_ARCHIVE, f"{ELASTICSEARCH_PLUGIN}-{TARGET}.zip"):

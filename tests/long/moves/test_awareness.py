@@ -1,4 +1,4 @@
-"""Awareness as real engines have it: in the master's file, with `balance`, and for an index on every node."""
+"""Tests of allocation awareness on real engines: file settings, replica balance and auto-expanded indices."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ async def test_indices_can_be_created_while_a_balanced_zone_moves() -> None:
         await real.stage.service.move(MigrateRequest(real.stage.cluster.id, B, C))
         moving = asyncio.ensure_future(real.drive())
         for number in count():
-            # A node may stop after it has done the work, and before it answers. So a retry uses another name.
+            # A node can stop after creating the index but before responding, so a retry uses a different name.
             first, again = (f"/daily-{number}-{name}?wait_for_active_shards=0" for name in "ab")
             created = await real.client.call(Call("PUT", first, b'{"settings": {"number_of_replicas": 1}}', again))
             assert created.ok, created

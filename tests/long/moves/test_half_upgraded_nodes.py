@@ -1,7 +1,7 @@
-"""A task fails, and an operator starts the half-upgraded real node without Shardlift.
+"""Tests in which a task fails and an operator starts the partly upgraded node manually.
 
-The operator runs the engine's own program in the node's folder, as the engines' user. The retry must check the node,
-hand over its mastership and stop it again before it continues.
+The operator runs the engine's start script in the node's directory, as the engine user. The retry must check the node,
+hand over the master role and stop the node again before it continues.
 """
 
 from __future__ import annotations
@@ -39,13 +39,13 @@ JOINS_WITHIN_S, LOOK_S = 240.0, 0.5
 
 @dataclass
 class ByHand:
-    """Starts nodes as an operator does. `started`: the processes, by node."""
+    """A helper that starts nodes outside Shardlift. `started` maps node names to their processes."""
 
     real: LoadedCluster
     started: dict[str, asyncio.subprocess.Process] = field(default_factory=dict)
 
     async def start(self, node: Node, image: Image) -> None:
-        """Run the engine's program, which comes from this image. Wait until the node has joined and has copies."""
+        """Start the node's engine, which must match `image`, and wait until the node has joined and holds shards."""
         folder = self.real.folder(node)
         user = owner(folder / "data")
         java = jvm.choose(image, jvm.find(self.real.stage.settings))
@@ -71,7 +71,7 @@ class ByHand:
             assert self.started[node.name].returncode is None, log.read_text()
             assert time.monotonic() < end_s, f"{node.name} did not join"
             await asyncio.sleep(LOOK_S)
-        # After a minute, other nodes have rebuilt its copies. Then the engine balances some of them back.
+        # After a minute, other nodes have rebuilt its copies. Rebalancing then moves some of them back.
         mine: list[str] = []
         while not mine:
             assert time.monotonic() < end_s, f"{node.name} got no copies"
@@ -87,7 +87,7 @@ class ByHand:
 
 @asynccontextmanager
 async def by_hand(real: LoadedCluster) -> AsyncIterator[ByHand]:
-    """Yield an operator whose processes end with the test."""
+    """Yield a launcher, and kill the processes that it started on exit."""
     operator = ByHand(real)
     try:
         yield operator
@@ -99,7 +99,7 @@ async def by_hand(real: LoadedCluster) -> AsyncIterator[ByHand]:
 
 
 async def made_master(real: LoadedCluster, node: Node) -> None:
-    """Make the node the master: exclude the others from voting for a moment."""
+    """Make the node the elected master by briefly excluding the others from voting."""
     others = ",".join(one.name for one in real.stage.cluster.nodes if one.name != node.name)
     await real.rest("POST", f"/_cluster/voting_config_exclusions?node_names={others}")
     await real.rest("DELETE", "/_cluster/voting_config_exclusions?wait_for_removal=false")
@@ -107,7 +107,7 @@ async def made_master(real: LoadedCluster, node: Node) -> None:
 
 
 async def failed_at(real: LoadedCluster, order: int) -> Node:
-    """Upgrade in place until a node fails at this sub-step. Return this node, which is down."""
+    """Run an in-place upgrade until it fails at the given sub-step, and return the stopped node."""
     await real.stage.service.upgrade(
         UpgradeRequest(real.stage.cluster.id, real.stage.target.id, strategy=Strategy.IN_PLACE)
     )
@@ -126,7 +126,7 @@ async def retried(real: LoadedCluster) -> Task:
 
 
 def effects(real: LoadedCluster, node: Node) -> list[str]:
-    """Return the effects in the host's own log, without the creation of the cluster."""
+    """Return the operations recorded in the node's host log, excluding those of cluster creation."""
     lines = [json.loads(line) for line in (real.folder(node) / "host.log").read_text().splitlines()]
     return [line["effect"] for line in lines[2:]]
 
@@ -149,9 +149,9 @@ async def assert_upgraded_again(real: LoadedCluster, task: Task, node: Node, ord
 
 
 async def test_an_operator_starts_the_old_engine() -> None:
-    """A leftover folder prevents the replacement of the engine.
+    """A leftover directory makes the engine replacement fail.
 
-    The operator adds a setting, starts the old engine and removes the folder. The node becomes master.
+    The operator adds a setting, starts the old engine and removes the directory. The node becomes the elected master.
     """
     async with loaded_cluster(ess(3), zones=("zone-a",), way=WAY) as real, by_hand(real) as hand:
         before = await real.settings()
@@ -179,9 +179,9 @@ async def test_an_operator_starts_the_old_engine() -> None:
 
 
 async def test_an_operator_starts_the_new_engine() -> None:
-    """The new engine does not have a plugin that someone added to the old one.
+    """The new engine lacks a plugin that was added to the old one.
 
-    The operator starts the node with the new engine, and installs the plugin there.
+    The operator starts the node on the new engine, and installs the plugin there.
     """
     async with loaded_cluster(ess(3), zones=("zone-a",), way=WAY) as real, by_hand(real) as hand:
         before = await real.settings()

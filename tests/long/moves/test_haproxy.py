@@ -1,4 +1,4 @@
-"""Behind a real HAProxy, a client that never retries does not notice an upgrade of real nodes."""
+"""Tests that an upgrade behind a real HAProxy causes no errors for a client that never retries."""
 
 from __future__ import annotations
 
@@ -55,10 +55,10 @@ backend {backend}
 
 
 class OnceOnly(ClusterClient):
-    """Sends each call only once.
+    """A cluster client that never retries a request.
 
-    It puts documents under their own ids. If a primary stopped during a create, the engine would send the create to the
-    next primary. Then the client could get a conflict with its own document.
+    It indexes documents by ID instead of creating them. If a primary stopped during a create, the engine would resend
+    the request to the new primary, and the client could get a conflict with its own document.
     """
 
     def __init__(self, url: str) -> None:
@@ -93,7 +93,7 @@ class LoadBalancer:
 
 
 def haproxy() -> str:
-    """Return the path of HAProxy. Without it, the tests fail instead of being skipped."""
+    """Return the path to HAProxy. Fail the test, rather than skip it, if HAProxy is not installed."""
     found = shutil.which("haproxy") or shutil.which("haproxy", path="/usr/sbin:/usr/local/sbin")
     if found is None:
         pytest.fail(
@@ -111,7 +111,7 @@ def free_port(address: str) -> int:
 
 @asynccontextmanager
 async def balancer_of(home: Path, nodes: Sequence[Node]) -> AsyncIterator[LoadBalancer]:
-    """Yield a HAProxy in front of these nodes, after their first health checks."""
+    """Run HAProxy in front of the given nodes, and yield it once their health checks pass."""
     address = "127.0.0.1"
     made = LoadBalancer(f"http://{address}:{free_port(address)}", home / "haproxy.sock")
     servers = "\n".join(f"    server s{number} {node.address}:{node.http_port}" for number, node in enumerate(nodes, 1))
@@ -167,7 +167,7 @@ async def probed(real: LoadedCluster, load_balancer: LoadBalancer, act: Callable
 
 
 class Stub:
-    """Answers health checks at once, and other requests once `let` is set."""
+    """An HTTP server that answers health checks immediately, and holds other requests until `let` is set."""
 
     def __init__(self) -> None:
         self.let, self.asked = asyncio.Event(), asyncio.Event()
@@ -181,7 +181,7 @@ class Stub:
             writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\nConnection: close\r\n\r\n{}")
             await writer.drain()
         except (ConnectionError, asyncio.IncompleteReadError):
-            pass  # the health check has ended the connection
+            pass  # the health check closed the connection
         finally:
             writer.close()
 
@@ -245,7 +245,7 @@ async def test_a_client_that_never_retries_does_not_notice_an_upgrade(strategy: 
         balancer_for(real) as load_balancer,
     ):
         service, cluster = real.stage.service, real.stage.cluster
-        if strategy is Strategy.IN_PLACE:  # the test must be able to fail
+        if strategy is Strategy.IN_PLACE:  # control case: requests fail without the hook
             await service.move(RestartRequest(cluster.id, "node", cluster.nodes[0].id))
             seen = await probed(real, load_balancer, real.drive)
             assert seen.writes.failed + seen.searches.failed > 0, "without a hook, the client notices a restart"

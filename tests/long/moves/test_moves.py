@@ -1,4 +1,4 @@
-"""Real nodes change zones, get replaced and stop in batches, while a client probes the cluster."""
+"""Tests of zone migrations, node replacements and batched upgrades on real nodes, under client load."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ async def processes_of(real: LoadedCluster) -> dict[str, str]:
 async def change_of_zones(
     real: LoadedCluster, migrate_type: str, source: str, target: str, inst_type: str = "ess"
 ) -> tuple[Task, dict[str, Any]]:
-    """Change zones with the CSS API, under load. Return the task, and the API's last answer about it."""
+    """Run a zone migration through the CSS API under load. Return the task and its final details from the API."""
     body = {
         "source_az": source,
         "target_az": target,
@@ -104,7 +104,7 @@ async def test_one_zone_moves_with_forced_awareness() -> None:
 
 @pytest.mark.parametrize("aware", [True, False], ids=["aware", "unaware"])
 async def test_one_zone_becomes_three(aware: bool) -> None:
-    """In the end, awareness is on in both cases."""
+    """Allocation awareness ends up enabled, whether or not it was enabled before."""
     async with loaded_cluster(ess(3), zones=(A,), settings=AWARE if aware else {}) as real:
         before, processes = await real.settings(), await processes_of(real)
         task, shown = await change_of_zones(real, "multi_az_change", A, f"{A},{B},{C}")
@@ -118,7 +118,7 @@ async def test_one_zone_becomes_three(aware: bool) -> None:
 
 
 async def _killed(real: LoadedCluster, node: Node) -> None:
-    """Kill the node and delete its data. Wait until the cluster has noticed."""
+    """Kill the node, wait until it has left the cluster, and delete its data."""
     process = await real.stage.service.backend.driver("local").process(node)
     assert process is not None
     os.kill(process.pid, signal.SIGKILL)
@@ -153,7 +153,7 @@ _STARTED = re.compile(r"^\[(\S+?)\s*\].*\] started", re.MULTILINE)
 
 
 def boots(log: Path) -> list[datetime]:
-    """Return the times of the node's starts by its own log, oldest first."""
+    """Return the start times recorded in a node's log, oldest first."""
     stamp = "%Y-%m-%dT%H:%M:%S,%f"
     return [datetime.strptime(found, stamp) for found in _STARTED.findall(log.read_text())]  # noqa: DTZ007
 
@@ -163,7 +163,7 @@ def cluster_log(real: LoadedCluster, node: Node) -> Path:
 
 
 def span(task: Task, node: str) -> tuple[datetime, datetime]:
-    """Return when the node stopped and when it had joined again, by the journal."""
+    """Return the times at which the node stopped and rejoined, according to the journal."""
     rows = {row.order: row for row in task.steps if row.node == node}
     stop, rejoin = rows[STOP].begin, rows[REJOIN].end
     assert stop is not None
@@ -197,7 +197,7 @@ async def test_dedicated_masters_come_after_data_nodes_and_the_elected_one_last(
 
 @dataclass(frozen=True)
 class Votes:
-    """The possible masters and the voters at one moment, by name. Voters that are not in the cluster have their id."""
+    """The names of the master-eligible and voting nodes at one moment. Absent voters are listed by ID."""
 
     members: frozenset[str]
     voters: frozenset[str]
@@ -205,7 +205,7 @@ class Votes:
 
 
 async def votes(real: LoadedCluster, masters: frozenset[str]) -> Votes | None:
-    """Return the votes. None: no node answered, for example during an election."""
+    """Return the current voting state, or None if no node responds, for example during an election."""
     path = "/_cluster/state/nodes,metadata?filter_path=nodes.*.name,metadata.cluster_coordination"
     outcome = await real.client.call(Call("GET", path))
     if not outcome.ok:
@@ -220,7 +220,7 @@ async def votes(real: LoadedCluster, masters: frozenset[str]) -> Votes | None:
 
 
 async def sampled(real: LoadedCluster, masters: frozenset[str], seen: list[Votes], over: asyncio.Event) -> None:
-    """Record the votes about ten times per second."""
+    """Sample the voting state about ten times per second until the event is set."""
     while not over.is_set():
         look = await votes(real, masters)
         if look is not None:
@@ -272,7 +272,7 @@ async def test_a_temporary_master_votes_while_masters_move_to_three_zones() -> N
     ("masters", "sizes", "voters"), [(3, [2, 2, 2, 1, 1, 1], 3), (0, [2, 2, 2], 5)], ids=["masters", "plain"]
 )
 async def test_six_nodes_stop_zone_by_zone(masters: int, sizes: list[int], voters: int) -> None:
-    """Two of three dedicated masters never stop together. Two of six nodes that all vote may."""
+    """Two of three dedicated masters never stop together, but two of six master-eligible nodes can."""
     groups = (ess(6), *([NodeGroup(InstanceType.MASTER, masters)] if masters else []))
     async with loaded_cluster(*groups, zones=(A, B, C), settings=AWARE, strategy=Strategy.IN_PLACE) as real:
         before, processes, elected = await real.settings(), await processes_of(real), await real.elected()

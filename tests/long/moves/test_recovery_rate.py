@@ -1,4 +1,4 @@
-"""On idle real nodes, Shardlift raises the recovery limit during an evacuation, and restores it."""
+"""Test that the recovery rate limit is raised while idle real nodes are evacuated, and restored afterwards."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ CALM_WITHIN_S, LOOK_S = 420.0, 5.0
 
 
 async def calm(real: LoadedCluster) -> None:
-    """Wait until no node is busy, by Shardlift's own judgement. The load averages still include the boot."""
+    """Wait until Shardlift considers all nodes idle. Load averages stay high for a while after startup."""
     engine = real.stage.service.backend.engine(real.stage.cluster)
     end_s = time.monotonic() + CALM_WITHIN_S
     before = await engine.nodes_with_load()

@@ -1,6 +1,6 @@
-"""The API answers generated requests only as the OpenAPI document says.
+"""Fuzz tests that check API responses against the OpenAPI document.
 
-Each run has the same requests. With `SHARDLIFT_FUZZ=500`, each call gets 500 other ones.
+By default, every run sends the same requests. With `SHARDLIFT_FUZZ=500`, each operation gets 500 random ones.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 MORE = int(os.environ.get("SHARDLIFT_FUZZ", "0"))
 CSS_KEYS = {"error_code", "error_msg", "errCode", "externalMessage"}
-# The stream of a cluster never ends, and that of a running task lasts for an hour.
+# A cluster's event stream never ends, and a running task's stream lasts for an hour.
 STREAMS = {"cluster": "/api/v1/clusters/{cluster}/events", "task_id": "/api/v1/tasks/{task_id}/events"}
 FUZZ = settings(
     max_examples=MORE or 4,
@@ -43,7 +43,7 @@ def stage() -> Iterator[Stage]:
 
 
 def with_real_ids(case: Case, stage: Stage, data: st.DataObject) -> None:
-    """Replace most generated ids by existing ones. Without them, the API would find nothing."""
+    """Replace most generated IDs with existing ones, so that requests reach real resources."""
     for name in case.path_parameters or {}:
         known = stage.ids.get(name, ())
         if STREAMS.get(name) == case.path:
@@ -55,9 +55,9 @@ def with_real_ids(case: Case, stage: Stage, data: st.DataObject) -> None:
             if data.draw(st.booleans(), label=f"{name} is real"):
                 case.body[name] = data.draw(st.sampled_from(stage.ids[name]), label=name)
     if isinstance(case.query, dict) and "project" in case.query and data.draw(st.booleans(), label="own project"):
-        case.query["project"] = stage.mine.project_id  # the API refuses any other at once
+        case.query["project"] = stage.mine.project_id  # the API rejects other projects immediately
     if isinstance(case.query, dict) and "after_revision" in case.query:
-        case.query["wait_s"] = 0  # nothing will change, and half a minute is long
+        case.query["wait_s"] = 0  # nothing will change, so skip the 30 s long poll
 
 
 def assert_sound(case: Case, answer: httpx.Response) -> None:
@@ -73,7 +73,7 @@ def assert_sound(case: Case, answer: httpx.Response) -> None:
 
 
 def clear_faults(stage: Stage) -> None:
-    """Remove the planned faults. Their answers are not in the document."""
+    """Remove all injected faults, because their responses are not in the OpenAPI document."""
     for cluster in stage.ids["own"]:
         url = f"{BASE}/api/v1/faults?cluster={cluster}"
         assert stage.send("DELETE", url, stage.token("", "", {}, b""), b"").status_code == 200
@@ -113,10 +113,10 @@ def calls() -> Iterator[tuple[str, str, dict[str, Any]]]:
 
 
 def test_the_error_names_a_field_with_a_value_that_json_does_not_have(stage: Stage, subtests: pytest.Subtests) -> None:
-    """test_attacks_json.py has more such values, and fields in other fields."""
+    """test_attacks_json.py covers more invalid values, and nested fields."""
     busy = stage.ids["own"][1]  # the cluster of the first task
     real = {name: values[0] for name, values in stage.ids.items()} | {"cluster": busy, "cluster_id": busy}
-    real["ak"] = "nobody"  # a rotation could end the key that these tests use
+    real["ak"] = "nobody"  # a rotation could revoke the key that these tests use
     for method, path, call in calls():
         content = call.get("requestBody", {}).get("content", {}).get("application/json", {})
         where = BASE + re.sub(r"{(\w+)}", lambda name: real.get(name[1], "any"), path)
@@ -132,7 +132,7 @@ def test_the_error_names_a_field_with_a_value_that_json_does_not_have(stage: Sta
 
 
 def test_a_foreign_id_in_the_query_is_like_an_unknown_one(stage: Stage) -> None:
-    """Those in paths are asked for in test_tenancy."""
+    """test_tenancy.py covers IDs in URL paths."""
     foreign, unknown = stage.ids["foreign"][0], "00000000-0000-4000-8000-000000000000"
     asked = 0
     for method, path, call in calls():

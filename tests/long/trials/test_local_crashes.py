@@ -1,4 +1,4 @@
-"""Each step on the files of a local node completes its work after a crash before any change of the disk."""
+"""Tests that each file operation on a local node can be repeated after a crash at any point."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ STEPS: tuple[Step, ...] = (_create, edit, _backup, _switch, _edit_again, _backup
 CHANGES = ("os.rename", "os.mkdir", "os.remove", "os.rmdir", "os.symlink", "os.chown", "os.chmod", "shutil.rmtree")
 
 
-# Put before the agent: it reports each of these programs, and dies before the one that has the number $left.
+# Prepended to the agent script. It counts calls of these programs, and kills the agent before call number $left.
 DEADLY = "".join(
     f'{name}() {{ echo >>"$tally"; test $(wc -l <"$tally") != $left || kill -9 0; command {name} "$@"; }}\n'
     for name in ("mkdir", "mv", "ln", "rm", "rmdir", "touch", "chown", "sync")
@@ -59,9 +59,9 @@ DEADLY = "".join(
 
 
 def _die_at(point: int, step: Step, host: FakeHost) -> bool:
-    """Do the step in a process that dies with its agent, as by kill -9, before their `point`-th change of the disk.
+    """Run the step in a subprocess that crashes before disk change number `point`. Return whether it crashed.
 
-    Returns whether it died.
+    The subprocess and its agent exit without cleanup, as with `kill -9`.
     """
     tally = host.home / "tally"
     tally.write_text("")
@@ -82,7 +82,7 @@ def _die_at(point: int, step: Step, host: FakeHost) -> bool:
             words = list(argv)
             at = words.index("-c") + 1
             words[at] = f"tally={tally} left={point}\n{DEADLY}{words[at]}"
-            if "write" in words:  # the engine's user does this
+            if "write" in words:  # this write runs as the engine's user
                 change()
             ended = await super().run(words, **options)
             return os._exit(42) if ended.code == 128 + signal.SIGKILL else ended
@@ -110,7 +110,7 @@ def test_a_repeated_step_completes_the_work_after_a_crash_at_any_point(host: Fak
 
     def begin() -> None:
         shutil.rmtree(nodes, ignore_errors=True)
-        subprocess.run(["cp", "-a", before, nodes], check=True)  # with the owners
+        subprocess.run(["cp", "-a", before, nodes], check=True)  # preserves ownership
 
     begin()
     asyncio.run(STEPS[index](host))
@@ -123,4 +123,4 @@ def test_a_repeated_step_completes_the_work_after_a_crash_at_any_point(host: Fak
         assert host.tree() == wanted, f"after a crash before change {point}"
     else:
         raise AssertionError("more than 500 points of change")
-    assert point > (2 if STEPS[index] is _discard else 3)  # it has two changes: the script and the data go
+    assert point > (2 if STEPS[index] is _discard else 3)  # discard only removes the script and the data

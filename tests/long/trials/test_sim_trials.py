@@ -1,6 +1,6 @@
-"""Trials under faults find each planted bug. A seed always gives the same trial.
+"""Tests that fault injection trials detect each injected bug, and are reproducible from their seed.
 
-`make sim` proves that the same seeds find nothing without the bugs.
+`make sim` verifies that the same seeds find no violations without the bugs.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ FOUND_BY = {
     "voting exclusion forgotten": 1,
     "whole list is deleted": 9,
 }
-# The same for the trials of several hops, with words of the violation.
+# For each upgrade path bug, a seed that finds it and part of the expected violation message.
 PATH_FOUND_BY = {
     "abort is missed": (1_000_016, "begins after an abort"),
     "aborted hop counts": (1_000_046, "the work has not ended"),
@@ -94,7 +94,7 @@ def test_a_seed_that_has_found_a_real_bug_finds_none(seed: int, template: Path) 
 
 
 def test_a_seed_always_gives_the_same_trial(template: Path) -> None:
-    """Also in another process, which has another order of sets."""
+    """The result must also match in another process, where sets have a different iteration order."""
     seeds = (22, 1_000_005, 430)
     mine = [run_trial(seed, template.parent, template) for seed in seeds]
     assert [(one.outcome, one.violations) for one in mine] == [("SUCCESS", ()), ("SUCCESS", ()), ("rollback", ())]

@@ -1,4 +1,4 @@
-"""A worker of the release 3e474f9c beside today's server, on one PostgreSQL database."""
+"""Test of a worker from release 3e474f9c that shares a PostgreSQL database with the current server."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ asyncio.run(main())
 
 
 def earlier_release(folder: Path) -> str:
-    """Return the PYTHONPATH of that release."""
+    """Extract the source of the earlier release into a directory, and return its PYTHONPATH."""
     root = Path(__file__).parents[3]
     archive = subprocess.run(["git", "archive", _EARLIER, "src"], cwd=root, check=True, stdout=subprocess.PIPE).stdout
     subprocess.run(["tar", "x", "-C", folder], input=archive, check=True)

@@ -1,4 +1,4 @@
-"""A real worker whose lease renewal is late continues its sub-step, if no other worker has taken the cluster."""
+"""Test that a worker continues its sub-step after a late lease renewal, if no other worker has taken over."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Several workers on one PostgreSQL database finish every upgrade, whatever happens to them."""
+"""Test that workers sharing a PostgreSQL database complete every upgrade despite injected faults."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""A real database that takes no write for 15 s only delays requests, jobs and tasks. Trials try each moment."""
+"""Tests that a real database that blocks writes for 15 s only delays requests, jobs and tasks.
+
+The simulated trials cover stalls at every other point.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +27,7 @@ _STALL_S = 15
 
 
 async def stalled(settings: Settings, work: Awaitable[object]) -> None:
-    """Lock the database, begin the work, and unlock the database after a while."""
+    """Start `work` while the database is locked, release the lock after a delay, and wait for `work` to finish."""
     if settings.database_url:
         other = psycopg.connect(settings.database_url)
         lock = f"LOCK TABLE {', '.join(metadata.tables)} IN EXCLUSIVE MODE"

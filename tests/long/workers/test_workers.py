@@ -1,4 +1,4 @@
-"""200 simulated and 3 real clusters are upgraded by three workers, while each fault happens."""
+"""Tests in which three workers upgrade 200 simulated and 3 real clusters under every type of fault."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ _SIMULATED, _REAL, _DOCUMENTS = 200, 3, 2000
 
 @pytest.fixture
 def home() -> Iterator[Path]:
-    """A home that the users of the engines can reach."""
+    """A state directory that is accessible to the engines' users."""
     home = Path(tempfile.mkdtemp(prefix="shardlift-workers-"))
     home.chmod(0o755)
     yield home
@@ -51,7 +51,7 @@ def home() -> Iterator[Path]:
 
 @asynccontextmanager
 async def probed(service: Service, project_id: str, number: int) -> AsyncIterator[Cluster]:
-    """Yield a real cluster with documents. A client uses it meanwhile, and in the end, every document is there."""
+    """Yield a real cluster under client load, then assert that no request failed and no write was lost."""
     nodes = (NodeGroup(InstanceType.ESS, 3),)
     cluster = await service.create_cluster(
         CreateCluster(project_id, f"real-{number}", OLD, nodes, ("a",), heap_mib=256)
@@ -73,7 +73,7 @@ async def probed(service: Service, project_id: str, number: int) -> AsyncIterato
             assert found.good, found
             print(f"{cluster.name}: all {found.acknowledged} writes found; versions {await versions(client, cluster)}")
     finally:
-        for node in cluster.nodes:  # also if its task has not ended
+        for node in cluster.nodes:  # even if its task is still running
             await service.backend.driver("local").delete(node)
 
 

@@ -1,1 +1,1 @@
-"""Compose projects on a real Docker engine, in CI."""
+"""CI tests for Compose projects on a real Docker engine."""

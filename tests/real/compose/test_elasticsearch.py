@@ -1,4 +1,4 @@
-"""A real Elasticsearch node in a Compose project is upgraded to the next major version."""
+"""Test of a major version upgrade of a real Elasticsearch node in a Compose project."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Real Compose resolves planned edits as it resolves the edited files. These tests need no container."""
+"""Tests that previews of planned edits match how Compose resolves the edited files. No container is needed."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A real OpenSearch node in a Compose project is upgraded and rolled back, with a sidecar."""
+"""Test that upgrades and rolls back a real, unnamed OpenSearch node with a Compose volume and a sidecar."""
 
 from __future__ import annotations
 

@@ -22,7 +22,10 @@ def rack() -> Iterator[Rack]:
 
 @pytest.fixture
 def create_cluster(rack: Rack, tmp_path: Path) -> CreateCluster:
-    """Creates a secured OpenSearch cluster from debs on new hosts. `prepare` is a script that runs before apt."""
+    """A factory that installs a secured OpenSearch cluster from deb packages on new hosts.
+
+    Its `prepare` argument is a script that runs before apt.
+    """
 
     def create_on(count: int, settings: Mapping[str, object] | None = None, prepare: str = "") -> Books:
         books = Books(rack, tmp_path, hosts=HOSTS[:count])

@@ -1,4 +1,4 @@
-"""Host problems that would keep a node down are reported while it is still running. Uses the fake engine."""
+"""Tests that host problems that would prevent a restart are reported before shutdown, using the fake engine."""
 
 from __future__ import annotations
 
@@ -37,7 +37,10 @@ def test_a_package_lock_blocks_upgrade_and_rollback(
 
 
 def mount_inside_data(books: Books, host: str) -> None:
-    """A bind mount from the same file system, so that its device number does not reveal it."""
+    """Add a bind mount inside the data directory.
+
+    Its source is on the same file system, so it cannot be detected by device number.
+    """
     books.rack.run(
         host,
         f"sudo install -d -o opensearch /srv/foreign {_MOUNT} && sudo -u opensearch touch /srv/foreign/file && "

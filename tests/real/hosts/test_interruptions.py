@@ -1,4 +1,4 @@
-"""Without a server, SIGTERM and `--timeout` leave no node down. Uses the fake engine."""
+"""Test that SIGTERM and `--timeout` leave no node down when no server is running, using the fake engine."""
 
 from __future__ import annotations
 

@@ -42,7 +42,7 @@ def open_shelves(books: Books) -> Iterator[Shelves]:
 
 
 def replace_certificate(books: Books, name: str) -> None:
-    """Replace the files on h1. The running node keeps the certificate that it has loaded."""
+    """Replace the certificate files on h1. The running node keeps using the certificate that it has loaded."""
     for suffix in ("pem", "key"):
         books.rack.run("h1", f"sudo tee {_CERTIFICATE}.{suffix}", books.ca.with_name(f"{name}.{suffix}").read_bytes())
 
@@ -50,7 +50,7 @@ def replace_certificate(books: Books, name: str) -> None:
 def test_the_application_works_after_a_rehearsed_upgrade_a_rollback_and_a_restore(
     rack: Rack, tmp_path: Path, fast_home: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The full packages. A node stops only after a successful rehearsal."""
+    """Uses the full packages, and verifies that a node stops only after a successful rehearsal."""
     books, target = create_full_cluster(rack, tmp_path, 1, MINIMAL_HOST), full_cluster.TARGET
     app = application_of(books)
     upgrade = ("upgrade", "books", "--to", target, "--downtime", "--backup-check", "--watch")

@@ -1,4 +1,4 @@
-"""Each recovery path restores each installation type, and changes nothing else on an untidy host.
+"""Tests that each recovery method restores each installation type without changing unrelated files.
 
 The hosts, package managers and systemd are real. The engine is `tests/support/real_hosts/fake_engine.py`.
 """

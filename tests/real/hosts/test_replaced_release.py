@@ -1,4 +1,4 @@
-"""Another release was installed under a running node, so the node's next start would run that one."""
+"""Test of a node whose installed release differs from the running one, so a restart would change its version."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A secured cluster on real hosts, upgraded over SSH by apt, while a client writes and searches."""
+"""Test that upgrades a secured cluster on real hosts over SSH with apt, under client load."""
 
 from __future__ import annotations
 
@@ -17,7 +17,10 @@ from tests.support.real_hosts.upgrades import add_plugin, adopt, log_in, plugins
 
 
 def compare_first(books: Books, home: Path, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A comparison on a sample finds the searches that will find less. It shares the cluster, whose boot takes long."""
+    """Verify that a comparison on sampled data reports the searches that will match fewer documents.
+
+    This reuses the upgrade test's cluster, which is slow to start.
+    """
     role = role_of(EngineKind.OPENSEARCH, upgrades=True, samples=True)
     books.call("PUT", "/_plugins/_security/api/roles/shardlift", role).raise_for_status()
     shop.create(books, "shop", {name: shop.SHOP[name] for name in ("title", "tag")}, number_of_shards=1)
@@ -40,7 +43,7 @@ def compare_first(books: Books, home: Path, folder: Path, monkeypatch: pytest.Mo
 async def test_a_cluster_is_compared_and_upgraded_by_apt(
     create_cluster: CreateCluster, fast_home: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """One host holds its package, one has no source, and all have a plugin of their own.
+    """One host has a package hold, one has no package repository, and all have an extra plugin.
 
     `test_recovery.py` covers the rehearsal, which would start each node once more.
     """

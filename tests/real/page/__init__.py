@@ -1,1 +1,1 @@
-"""The page in a browser."""
+"""Browser tests for the web UI."""

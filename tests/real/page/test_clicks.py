@@ -1,4 +1,4 @@
-"""People use the page in a real browser: each state by clicks, phones, many tabs, lost servers, and guests."""
+"""Browser tests of web UI workflows, including mobile layouts, multiple tabs, server restarts and guest access."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def test_a_first_visit_leads_to_a_real_cluster_or_a_simulated_one(site: Site, co
 
 
 def plan_and_start(page: Page) -> None:
-    """A mistake stands beside its field, and Enter starts nothing."""
+    """Start an upgrade from the form, verifying that errors appear next to their field and Enter does not start it."""
     follow(page, "books")
     press(page, "Show the plan")
     page.locator("[name=image]").select_option("opensearch:3.4.0")
@@ -79,7 +79,7 @@ def plan_and_start(page: Page) -> None:
 
 
 def test_an_upgrade_by_clicks(site: Site, context: BrowserContext, tmp_path: Path) -> None:
-    """Check, start, approve, pause, resume, fail, retry, and the report."""
+    """Covers the check, start, approval, pause, resume, failure, retry and report download."""
     site.add("books", "opensearch:2.19.4", 6, {"speed": 2})  # enough time to pause it before the last node
     site.create("shelf")
     page = site.sign_in(context)
@@ -180,7 +180,7 @@ def test_several_steps_with_a_snapshot_and_old_indices(site: Site, context: Brow
     page.locator("#stages a").first.click()
     expect(page.locator("#old tbody tr")).to_have_count(5)
     press(page, "Rebuild and continue")
-    see(page, "mail is healthy. Elasticsearch 9.5.3 is available")  # the page of a cluster is live, too
+    see(page, "mail is healthy. Elasticsearch 9.5.3 is available")  # the cluster page also updates live
     assert versions(site, "mail") == ["9.2.8"] * 3
 
 
@@ -214,7 +214,7 @@ def test_a_group_goes_one_after_the_other_through_a_killed_server(site: Site, co
 
 
 def test_other_work_by_clicks(site: Site, context: BrowserContext) -> None:
-    """A dead node, a snapshot, a restart, a replacement and a change of zones; then the audit log has them."""
+    """Covers starting a dead node, a snapshot, a restart, a replacement and a zone migration."""
     site.add("books", "opensearch:2.19.4", 6, {"speed": 200})
     site.ask("POST", "faults", {"cluster": "books", "kind": "dies", "node": node("books", 2)})
     page = site.sign_in(context, "/clusters/books")
@@ -245,7 +245,7 @@ def test_other_work_by_clicks(site: Site, context: BrowserContext) -> None:
         press(page, "Start")
         see(page, result)
         page.go_back()
-        expect(page.locator("#how")).to_be_visible()  # and not the browser's error for the answer to a POST
+        expect(page.locator("#how")).to_be_visible()  # instead of the browser's form resubmission error
     assert {one["zone"] for one in site.ask("GET", "clusters/books")["nodes"]} == {"b", "c", "d"}
     follow(page, "Activity")
     snapshots = ("Take a snapshot", "Restore a snapshot")
@@ -259,7 +259,7 @@ def test_other_work_by_clicks(site: Site, context: BrowserContext) -> None:
 
 
 def test_a_finding_leads_to_its_repair(site: Site, context: BrowserContext) -> None:
-    """After an upgrade to 8, the indices of 7 are too old for 9."""
+    """After an upgrade to Elasticsearch 8, indices created by version 7 are too old for version 9."""
     site.add("mail", "elasticsearch:7.17.28", 3, {"speed": 1000})
     task = site.ask("POST", "clusters/mail/upgrade", {"image": "elasticsearch:8.19.14"})["task_id"]
     until(lambda: site.ask("GET", f"tasks/{task}")["status"] == "SUCCESS")
@@ -272,12 +272,12 @@ def test_a_finding_leads_to_its_repair(site: Site, context: BrowserContext) -> N
 
 
 def test_an_upgrade_without_scripts(site: Site, browser: Browser) -> None:
-    """The page reloads itself, so its menu and its nodes are pages that do not."""
+    """Without JavaScript, the task page auto-refreshes, so the menu and node details are separate static pages."""
     site.create("books")
     with browser.new_context(java_script_enabled=False) as context:
         page = site.sign_in(context, "/clusters/books/upgrade?image=opensearch:3.4.0&canary=yes")
         press(page, "Start the upgrade")
-        # A reload by the test could collide with the form's redirect or with that of the page.
+        # Do not reload here: that could race with the form's redirect or the page's own refresh.
         expect(page.locator("h1")).to_contain_text("is waiting for approval")
         page.locator("#node-1 .cover").click()
         expect(page.locator("tr", has_text="Node start")).to_contain_text("The engine is running as process")
@@ -290,7 +290,7 @@ def test_an_upgrade_without_scripts(site: Site, browser: Browser) -> None:
 
 
 def show(page: Page, *, visible: bool) -> None:
-    """Bring a tab to the front, or put it behind another one."""
+    """Simulate moving a tab to the foreground or background."""
     page.evaluate(
         "hidden => { Object.defineProperty(document, 'hidden', { configurable: true, value: hidden });"
         "document.dispatchEvent(new Event('visibilitychange')); }",
@@ -299,7 +299,7 @@ def show(page: Page, *, visible: bool) -> None:
 
 
 def test_ten_tabs_and_a_restarted_server(site: Site, context: BrowserContext) -> None:
-    """A tab in the background has no connection, because a browser has only six. Each one catches up in the front."""
+    """Background tabs disconnect, because browsers allow only six connections. A tab catches up once it is visible."""
     path = Gallery(site).approval()
     tabs = [site.sign_in(context, "/clusters/logs-eu")]
     for _ in range(9):

@@ -1,4 +1,4 @@
-"""The page keeps people from mistakes that would cost a cluster, the data of a node, or a night."""
+"""Tests that the web UI prevents mistakes that would lose a cluster, a node's data or a maintenance window."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Each state of the page says what the cluster says, has no barrier, and fits a phone."""
+"""Tests that each web UI state matches the cluster, is accessible, and fits a mobile screen."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from playwright.sync_api import Browser, Page, expect
 from tests.support.browser.gallery import Gallery
 from tests.support.browser.site import Site, fact
 
-# The headline of each state, and whether a person must act.
+# The headline of each state, and whether operator action is required.
 STATES = {
     "well": ("crm-customers is healthy. OpenSearch 3.8.0 is available", None),
     "ready": ("reviews can be upgraded to OpenSearch 3.8.0 now", None),
@@ -37,10 +37,10 @@ OTHERS = (
 
 
 def agrees_with_the_cluster(site: Site, page: Page, name: str) -> None:
-    """Compare what the page says of nodes with what the cluster and its task say themselves."""
+    """Assert that the node status and progress on the page match the cluster and task in the API."""
     nodes, said = site.ask("GET", f"clusters/{name}")["nodes"], page.locator("#state").inner_text()
     tasks = site.ask("GET", f"clusters/{name}/tasks")["tasks"]
-    if name in {"search-prod", "warehouse", "shop"}:  # they move on, or say nothing
+    if name in {"search-prod", "warehouse", "shop"}:  # still changing, or unreachable
         return
     down = [one["name"] for one in nodes if one["version"] is None]
     assert sorted(set(re.findall(r"([\w-]+-esn-\d+-1) is down", said))) == down, said
@@ -51,7 +51,10 @@ def agrees_with_the_cluster(site: Site, page: Page, name: str) -> None:
 
 
 def test_each_state(site: Site, browser: Browser) -> None:
-    """Light pages are narrow, and dark ones wide. Those have only other colours, so only their contrast is new."""
+    """Check the light theme on a narrow screen and the dark theme on a wide one.
+
+    The dark theme differs only in color, so its accessibility check is limited to contrast.
+    """
     axe, paths = Axe(), Gallery(site).make(*STATES)
     below = [f"{paths['failed']}/{rest}" for rest in ("nodes/3", "history", "more", "rules")]
     for scheme, width, rules in (("light", 320, {}), ("dark", 1920, {"runOnly": ["color-contrast"]})):
