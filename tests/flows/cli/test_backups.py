@@ -1,4 +1,4 @@
-"""A backup continues on another home once a person agrees."""
+"""Tests for restoring a backup into another state directory and resuming its tasks."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ async def test_the_tasks_of_a_backup_wait_for_a_person(lab: Lab, fast_home: Path
 
 
 async def backed_up(lab: Lab, task: Task, *, dies: bool) -> bytes:
-    """Return a backup from the middle of the upgrade. `dies`: the upgrade gets no further."""
+    """Return a backup taken in the middle of the upgrade. If `dies` is set, crash right after the backup."""
     files: list[bytes] = []
 
     def act() -> None:
@@ -57,7 +57,7 @@ async def backed_up(lab: Lab, task: Task, *, dies: bool) -> bytes:
 async def test_a_backup_from_the_middle_of_a_node_continues_there(lab: Lab, fast_home: Path) -> None:
     task = await lab.submit()
     file = await backed_up(lab, task, dies=True)
-    packed = BytesIO(gzip.compress(file))  # as people send and keep it
+    packed = BytesIO(gzip.compress(file))  # backups are usually sent and stored compressed
     assert restored_into(lab, packed, fast_home / "new").paused == (task.id,)
     async with lab.on_home(fast_home / "new") as later:
         await later.service.resume(task.id)
@@ -65,7 +65,7 @@ async def test_a_backup_from_the_middle_of_a_node_continues_there(lab: Lab, fast
 
 
 async def test_a_backup_that_is_older_than_the_cluster_does_no_harm(lab: Lab, fast_home: Path) -> None:
-    """After the backup, the upgrade has ended, and someone has changed a setting that it had used."""
+    """After the backup, the upgrade finishes and an operator changes a setting that the upgrade used."""
     task = await lab.submit(Strategy.IN_PLACE)
     file = await backed_up(lab, task, dies=False)
     lab.world.persistent["cluster.routing.rebalance.enable"] = "replicas"

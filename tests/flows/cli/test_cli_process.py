@@ -1,4 +1,4 @@
-"""What only a process of its own can show: which libraries a command imports, and what reaches the log."""
+"""Tests that need a separate process: the imports of each command, and library logging."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ SLOW |= {"sqlalchemy", "structlog"}
 
 
 def modules_of(*arguments: str) -> set[str]:
-    """Return the modules that a command imports in a process of its own."""
+    """Run a command in a subprocess and return the modules that it imported."""
     code = "import sys; from shardlift.cli.main import run; run(sys.argv[1:]); print(*sys.modules, file=sys.stderr)"
     command = [sys.executable, "-c", code, *arguments]
     done = subprocess.run(command, capture_output=True, text=True, check=True, timeout=100)
@@ -37,7 +37,7 @@ def test_a_command_that_asks_a_server_imports_no_slow_library(monkeypatch):
 
 def test_a_command_without_a_server_loads_only_the_routes_that_it_calls(fast_home, monkeypatch):
     monkeypatch.setenv("SHARDLIFT_HOME", str(fast_home))
-    modules_of("cluster", "list", "--json")  # it makes the database
+    modules_of("cluster", "list", "--json")  # creates the database
     loaded = modules_of("cluster", "list", "--json")
     assert "shardlift.server.native.tasks" in loaded
     unused = {"shardlift.server.native.keys", "shardlift.server.css.upgrades", "shardlift.server.web"}

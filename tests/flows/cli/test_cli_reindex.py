@@ -1,4 +1,4 @@
-"""`shardlift reindex` on simulated clusters, and what a restarted server continues."""
+"""Tests for `shardlift reindex` on simulated clusters, including recovery after a server restart."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ ES_7, ES_8, ES_9 = (sim_image(version, EngineKind.ELASTICSEARCH) for version in 
 
 
 def age_file(home: Path) -> None:
-    """Let the indices of the simulated cluster be older than OpenSearch 3 accepts."""
+    """Edit the simulated cluster's state file so that its indices are too old for OpenSearch 3."""
     (file,) = (file for file in home.rglob("*.json") if '"created_on"' in file.read_text())
     file.write_text(file.read_text().replace('"created_on":"2.19.4"', '"created_on":"1.3.20"'))
 
@@ -58,7 +58,7 @@ def age(lab: Lab) -> None:
 
 
 async def half_built(lab: Lab) -> str:
-    """Crash while the first index refuses writes. Return the id of the operation."""
+    """Start a rebuild, crash while the first index is write-blocked, and return the operation ID."""
 
     def crash(when: str, what: str, _where: str) -> None:
         if (when, what) == ("after", "block_writes"):
@@ -150,7 +150,10 @@ async def test_a_version_in_between_comes_first(lab: Lab) -> None:
 
 @pytest.mark.parametrize(("status", "again"), [(403, False), (503, True), (None, True)])
 async def test_no_cluster_holds_up_the_search_for_broken_rebuilds(lab: Lab, status: int | None, again: bool) -> None:
-    """The printed roles may not read mappings. With such a login, Shardlift cannot have begun a rebuild either."""
+    """A 403 is not retried, because an account that cannot read mappings cannot have started a rebuild.
+
+    The roles that Shardlift prints lack that permission.
+    """
     asked = []
 
     def refuse(cluster: object) -> None:

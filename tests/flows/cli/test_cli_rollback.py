@@ -1,4 +1,4 @@
-"""`task rollback` and `task finalize` without a server, and `--watch` of an upgrade that returns by itself."""
+"""Tests for `task rollback` and `task finalize` without a server, and for watching an automatic rollback."""
 
 from __future__ import annotations
 

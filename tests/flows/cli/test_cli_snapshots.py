@@ -1,4 +1,4 @@
-"""Snapshots at the command line, on a simulated cluster. test_css_snapshots.py has the APIs."""
+"""Tests for the snapshot commands on a simulated cluster. The API tests are in test_css_snapshots.py."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""`--watch` without a server: the command does the work, may end at any point, and never works beside a server."""
+"""Tests for `--watch` without a server.
+
+The command runs the task itself, can be interrupted at any point, and never runs it at the same time as a server.
+"""
 
 from __future__ import annotations
 
@@ -103,7 +106,7 @@ def test_ctrl_c_does_not_wait_for_the_approval_of_a_canary(fast_home: Path, shar
 
 
 def next_at_work(home: Path) -> str:
-    """Return the kind of the next process that has the cluster lease: `cli` or `serve`."""
+    """Wait until a process holds the cluster lease, and return its type: `cli` or `serve`."""
     end_s = time.monotonic() + 60
     while time.monotonic() < end_s:
         with closing(sqlite3.connect(home / "shardlift.db")) as database:
@@ -117,7 +120,7 @@ def next_at_work(home: Path) -> str:
 def test_a_server_that_starts_meanwhile_waits_until_the_command_ends(
     fast_home: Path, shardlift: Call, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setenv("SHARDLIFT_CLUSTER_LEASE_S", "60")  # a busy machine must not let it run out
+    monkeypatch.setenv("SHARDLIFT_CLUSTER_LEASE_S", "60")  # must not expire on a busy machine
     create(shardlift, "--data", "10TiB", "--strategy", "drain")
     with started("upgrade", "books", *TO, "--watch") as command:
         command.says(" to other nodes")
@@ -155,8 +158,8 @@ def test_without_watch_the_command_says_how_to_do_the_work(shardlift: Call) -> N
 
 
 def test_a_failed_upgrade_says_what_to_do_until_someone_aborts_it(books: Call, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Once it is aborted, nobody can retry it."""
-    monkeypatch.setenv("SHARDLIFT_CLUSTER_LEASE_S", "60")  # a busy machine must not let it run out
+    """An aborted task cannot be retried."""
+    monkeypatch.setenv("SHARDLIFT_CLUSTER_LEASE_S", "60")  # must not expire on a busy machine
     assert books("fault", "add", "books", "step", "--order", "10", "--message", "it did not start")[0] == 0
     code, _, err = books("upgrade", "books", *TO, "--watch")
     assert code == 1
@@ -172,7 +175,7 @@ def test_a_failed_upgrade_says_what_to_do_until_someone_aborts_it(books: Call, m
 
 
 def test_a_key_answers_the_wait_for_approval(books: Call, fast_home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("SHARDLIFT_CLUSTER_LEASE_S", "60")  # a busy machine must not let it run out
+    monkeypatch.setenv("SHARDLIFT_CLUSTER_LEASE_S", "60")  # must not expire on a busy machine
     with terminal(["upgrade", "books", *TO, "--canary", "--watch"], fast_home, env={"NO_COLOR": "1"}) as person:
         person.type("y\ny")
         assert "\n  shardlift task approve books\n" in person.until("press y")
@@ -188,7 +191,7 @@ def test_a_key_answers_the_wait_for_approval(books: Call, fast_home: Path, monke
 
 
 def test_a_key_rejects_the_canary(books: Call, fast_home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The command follows the rejection too, and its exit code says that the upgrade has not succeeded."""
+    """The command also watches the rejection task, and its exit code reports the upgrade as failed."""
     monkeypatch.setenv("SHARDLIFT_CLUSTER_LEASE_S", "60")
     with terminal(["upgrade", "books", *TO, "--canary", "--watch"], fast_home, env={"NO_COLOR": "1"}) as person:
         assert "\n  shardlift task reject books\n" in person.until("r to reject it")

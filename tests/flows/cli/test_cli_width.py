@@ -1,4 +1,4 @@
-"""No command prints a line that is wider than the terminal, unless people copy it."""
+"""Tests that command output fits the terminal width, except for lines that are meant to be copied."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ from tests.support.clusters.rest_cluster import Member, RestCluster, serving
 from tests.support.terminal import too_wide
 from tests.support.tool_loader import load_tool
 
-NAME = "orders-of-the-western-warehouses"  # as long as a name may be
+NAME = "orders-of-the-western-warehouses"  # the maximum name length
 SIMULATED = "--driver sim --data 1MiB --indices 2 --speed 5000"
-# Each line has the exit code, and a command. NAME, URL, LARGE, AK and FOLDER stand for values.
+# Each line has the expected exit code and a command. NAME, URL, LARGE, AK and FOLDER are placeholders.
 SCRIPTS = {
     "tasks": f"""
         0 cluster create NAME --image opensearch:2.19.4 --zones west-1a,west-1b,west-1c {SIMULATED}
@@ -151,7 +151,7 @@ def test_the_scripts_have_every_command(monkeypatch):
 
 @pytest.mark.parametrize("script", SCRIPTS)
 def test_all_fits_80_columns_and_has_no_inner_words(*, script, shardlift, start, large, tmp_path, monkeypatch):  # noqa: F811
-    monkeypatch.setenv("FORCE_COLOR", "1")  # Rich then takes the output for a terminal
+    monkeypatch.setenv("FORCE_COLOR", "1")  # makes Rich treat the output as a terminal
     monkeypatch.setenv("COLUMNS", "80")
     values = {"NAME": NAME, "FOLDER": str(tmp_path), "URL": start().url, "AK": "", "LARGE": large}
     wrong = {}
@@ -161,7 +161,7 @@ def test_all_fits_80_columns_and_has_no_inner_words(*, script, shardlift, start,
         shown = re.sub(r"\r?\x1b\[(?:1A|2K|\?25[hl])", "\n", out + err)
         if "key create" in line:
             values["AK"] = re.search(r"^ak +(\w+)", Text.from_ansi(out).plain, re.MULTILINE)[1]
-        quoted = words[0] == "docs" or "--verbose" in words  # the manual, and the journal as CSS shows it
+        quoted = words[0] == "docs" or "--verbose" in words  # the manual, and the journal in CSS format
         inner = [] if quoted else re.findall(r"\bNone\b|UPGRADING|_1\.0\.0_|\b1 (?:indices|nodes)", shown)
         if faults := [*too_wide(shown, 80), *inner, *([(code, err)] if code != int(expected) else [])]:
             wrong[line.strip()] = sorted(set(map(str, faults)))

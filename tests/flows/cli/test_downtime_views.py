@@ -1,4 +1,4 @@
-"""What the APIs, the page, metrics and messages say during a downtime, after it, and about its rollback."""
+"""Tests for how the APIs, web UI, metrics and notifications report a full-cluster restart and its rollback."""
 
 from __future__ import annotations
 

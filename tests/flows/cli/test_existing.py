@@ -1,4 +1,4 @@
-"""Access to existing clusters: each wrong address, certificate or login gets one clear error."""
+"""Tests for connecting to and checking existing clusters, including invalid URLs, certificates and credentials."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from tests.support.clusters.rest_cluster import Member, RestCluster, serving
 from tests.support.fake_hosts.certificates import NOW, Authority
 
 NAME = (200, {"cluster_name": "books"})
-# By the header Authorization: what a cluster answers.
+# Error responses, keyed by the Authorization header.
 REFUSALS = {
     "Basic wrong": (401, {"error": {"type": "security_exception", "reason": "unable to authenticate"}}),
     "Basic elastic": (403, {"error": {"reason": "action [cluster:monitor/health] is unauthorized for user [x]"}}),
@@ -33,11 +33,14 @@ REFUSALS = {
 
 
 class Cluster(BaseHTTPRequestHandler):
-    """The first answer of a cluster. Under /app it is that of Kibana, and under /502 that of a proxy without nodes."""
+    """Request handler that serves a cluster's first response.
+
+    It imitates Kibana under /app, and a proxy with no reachable nodes under /502.
+    """
 
     def do_GET(self) -> None:
         status, document = REFUSALS.get(self.headers.get("authorization", ""), NAME)
-        if self.path.startswith(("/404", "/502")):  # Kibana and proxies also answer like this
+        if self.path.startswith(("/404", "/502")):  # typical responses of Kibana and proxies
             status, document = int(self.path[1:4]), {"statusCode": 404, "error": "Not Found"}
         if self.path.startswith("/secured") and "authorization" not in self.headers:
             status, document = 401, {"error": {"type": "security_exception", "reason": "missing authentication"}}
@@ -49,7 +52,7 @@ class Cluster(BaseHTTPRequestHandler):
         self.wfile.write(body)
 
     def log_message(self, *_: object) -> None:
-        """Keep stderr clean."""
+        """Suppress request logging to stderr."""
 
 
 @contextmanager
@@ -170,14 +173,17 @@ def test_no_secret_is_shown() -> None:
     assert "hush" not in repr(Access(("http://h",), "Basic hush", "hush"))
 
 
-# ---- the verdict on clusters in unusual states -----------------------------------------------------------------------
+# ---- Check results for clusters in unusual states ----
 
 THREE = tuple(Member(f"data-{at}", zone=f"z{at}") for at in range(3))
 
 
 @pytest.fixture
 def check(shardlift, tmp_path: Path) -> Callable[[RestCluster], tuple[int, str, str]]:
-    """Check a fake cluster. Returns the exit code, the first line of the answer, and all of it with the HTML page."""
+    """Return a function that runs `shardlift check` against a fake cluster.
+
+    The function returns the exit code, the first line of output, and the full output followed by the HTML report.
+    """
 
     def run(cluster: RestCluster) -> tuple[int, str, str]:
         page = tmp_path / "report.html"
@@ -232,7 +238,7 @@ def test_nodes_go_rack_by_rack_whatever_the_name_of_the_attribute(shardlift) -> 
 
 
 def test_new_indices_that_are_due_are_good_to_know(check) -> None:
-    """Each ten minutes have one, and the upgrade takes up to twelve."""
+    """A new index is created every ten minutes, and the upgrade takes up to twelve."""
     answer = check(RestCluster(THREE, indices=450, new_each_s=600))[2]
     assert "About 1 new indices are expected during the upgrade" in answer
 
@@ -274,14 +280,14 @@ def test_node_names_may_have_spaces_and_any_letters(check) -> None:
 
 def test_a_thousand_nodes_with_40000_copies_are_checked_with_13_requests(shardlift) -> None:
     cluster = RestCluster([Member(f"data-{at}", zone=f"z{at % 3}") for at in range(1000)], indices=10_000, replicas=3)
-    # On a busy machine, these answers take the fake long.
+    # Generate these responses in advance, because the fake is slow on a busy machine.
     for call in (calls.ROUTING, calls.metadata(templates=True), calls.STATS_WITH_SIZES):
         cluster.answer(f"{call.path}?{urlencode(call.params)}")
     with serving(cluster) as url:
         code, report, err = shardlift("check", url, "--to", "opensearch:3.4.0", "--json")
     assert (code, report["nodes"], report["shards"]) == (0, 1000, 40_000), err
     assert [one["rule"] for one in report["findings"]] == ["bootstrap_over", "jvm_options_fit"]
-    # On a busy machine, a silent node has to name its cluster again.
+    # On a busy machine, the cluster UUID is requested again from a node that failed to respond.
     others = [path for path, _ in cluster.asked if not path.endswith("filter_path=cluster_uuid")]
     assert len(others) <= 13, "\n".join(others)
     assert sum(size for _, size in cluster.asked) < 15e6

@@ -1,4 +1,4 @@
-"""A server and commands that start at once on a new home agree on its first project."""
+"""Tests for starting a server and commands concurrently on a new state directory."""
 
 from __future__ import annotations
 

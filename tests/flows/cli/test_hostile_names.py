@@ -1,4 +1,4 @@
-"""A cluster whose names were chosen to hurt, once through every output: whoever may create an index chooses them."""
+"""Tests that every kind of output escapes malicious names. Anyone who can create an index can choose one."""
 
 from __future__ import annotations
 
@@ -36,7 +36,10 @@ _METHODS = r"(?:GET|POST|PUT|DELETE)"
 
 
 class HostileCluster(RestCluster):
-    """Packages on Debian. Elasticsearch 7.10 has created the first index, so OpenSearch 3 cannot open it."""
+    """A fake cluster with malicious names, installed from Debian packages.
+
+    The first index was created by Elasticsearch 7.10, so OpenSearch 3 cannot open it.
+    """
 
     urls: tuple[str, ...] = ()
 
@@ -82,7 +85,7 @@ def host(tmp_path: Path) -> FakeHost:
 
 
 def check_text(text: str, host: FakeHost) -> None:
-    """Assert that the text only says something, and that what people copy from it does what it should."""
+    """Assert that the text has no injected content and that its commands are safe to copy and run."""
     assert not re.findall(r"[^\n\u2500-\u25ff]", "".join(one for one in text if not one.isprintable()))
     assert "\n- n1: curl" not in text
     for path in re.findall(rf"\b{_METHODS} (\S+)", text):

@@ -1,4 +1,4 @@
-"""The untested authentication methods are listed again before approval and before finalization."""
+"""Tests for the reminder about untested authentication methods before approval and finalization."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.support.clusters.worlds import Lab
 
 VIRTUAL_TIME = True
 INTERNAL = AuthenticationMethod("local", "internal", internal=True)
-# What the engine reports, and the words of the reminder.
+# Each case has the readiness that the engine reports and the expected reminder text.
 CASES = {
     "external": (Readiness(authentication=(INTERNAL, AuthenticationMethod("office", "ldap"))), "office (ldap)"),
     "unreadable": (Readiness(unread={security_config_call("_plugins").path: "403"}), "authentication methods"),

@@ -1,4 +1,8 @@
-"""Without a server, SIGTERM and `--timeout` leave no node down. After `kill -9`, every view says what is down."""
+"""Tests for signals and timeouts in commands that run a task.
+
+Without a server, SIGTERM and `--timeout` must leave no node down. After `kill -9`, every view must report which nodes
+are down.
+"""
 
 from __future__ import annotations
 
@@ -19,8 +23,8 @@ UPGRADE = ("upgrade", "books", *TO, "--if-needed", "--watch")
 
 @pytest.fixture
 def slow(shardlift, monkeypatch: pytest.MonkeyPatch):
-    """The command line on a home with a cluster whose nodes stay down for seconds."""
-    monkeypatch.setenv("SHARDLIFT_CLUSTER_LEASE_S", "60")  # a busy machine must not let it run out
+    """Create a cluster whose nodes take seconds to restart, and return the CLI runner."""
+    monkeypatch.setenv("SHARDLIFT_CLUSTER_LEASE_S", "60")  # must not expire on a busy machine
     shape = ("--image", "opensearch:2.19.4", "--driver", "sim", "--data", "1MiB", "--strategy", "in_place")
     assert shardlift("cluster", "create", "books", *shape, "--speed", "5")[0] == 0
     return shardlift
@@ -88,7 +92,7 @@ def test_after_a_kill_every_view_starts_with_the_missing_process(slow, tmp_path:
 
 
 def test_a_command_that_waits_for_a_window_counts_as_running_the_task(slow) -> None:
-    """It does not hold the cluster lease meanwhile."""
+    """The command does not hold the cluster lease while it waits for the maintenance window."""
     closed = f"{datetime.now(UTC) + timedelta(days=3):%a} 01:00-02:00 UTC"
     with started(*UPGRADE, "--window", closed) as command:
         command.says("waiting for its maintenance window")

@@ -1,4 +1,4 @@
-"""Each build has a version of its own, so that installers replace an older one."""
+"""Tests that each build has a unique version, so that installers replace older builds."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ ROOT = Path(__file__).parents[3]
 
 
 class Checkout:
-    """A small checkout with the files that decide about the version."""
+    """A minimal checkout with the files that determine the version."""
 
     def __init__(self, root: Path) -> None:
         self.root = root
@@ -35,7 +35,7 @@ class Checkout:
         self.git("commit", "--message", text)
 
     def of_build(self) -> Version:
-        """Return the version of a wheel that is built here now."""
+        """Return the version that a wheel built from this checkout would have."""
         code = f"import sys; sys.path.insert(0, {str(ROOT / 'tools')!r}); from build_wheel import version_of_build as v"
         command = [sys.executable, "-c", f"{code}; from pathlib import Path; print(v(Path()))"]
         return Version(subprocess.run(command, cwd=self.root, check=True, capture_output=True, text=True).stdout)

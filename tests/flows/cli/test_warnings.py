@@ -1,4 +1,4 @@
-"""Warnings of libraries are for developers: operators see them only if they ask for them."""
+"""Tests that library warnings, which are meant for developers, are shown only on request."""
 
 from __future__ import annotations
 

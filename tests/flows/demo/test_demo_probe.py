@@ -1,4 +1,4 @@
-"""The probe notices each way in which a cluster can lose, double or change documents."""
+"""Tests that the probe detects lost, duplicated and modified documents."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ from tests.support.clusters.fake_cluster import FakeCluster, Faults
 from tests.support.clusters.rest_cluster import Member, RestCluster, serving
 
 RATES = Rates(writes=300, searches=100)
-# How long the client repeats a call. Calls that must succeed get more time, because the machine may be busy.
+# How long the client retries a request. Requests that must succeed get more time, because the machine may be busy.
 PATIENT_S, BRIEF_S = 20.0, 1.0
 
 
 async def probed(cluster: FakeCluster, *, deadline_s: float = PATIENT_S) -> tuple[Probe, Verified]:
-    """Run the probe until the cluster has enough writes. Then read the documents."""
+    """Run the probe until the cluster has received enough writes, then verify the documents."""
     async with ClusterClient(cluster.urls, timeout_s=5, deadline_s=deadline_s) as client:
         probe = await run_probe(client, cluster)
         return probe, await verify_probe(client, cluster.urls, probe)

@@ -1,4 +1,4 @@
-"""The emulator as its users run it: in a thread, with unmodified clients and with faults."""
+"""End-to-end tests of the emulator, running in a thread with unmodified clients and injected faults."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def failed_step(task: dict) -> tuple[str, int, str]:
 
 @pytest.fixture(scope="module")
 def css():
-    """One server for the tests that only look; those that upgrade reset it."""
+    """Start an emulator that all tests in this module share. Tests that run an upgrade must reset it."""
     with emulator(speed=2000) as running:
         yield running
 
@@ -68,7 +68,7 @@ def test_one_upgrade_meets_every_fault_of_nodes_and_sub_steps(own):
     with pytest.raises(UsageError, match="is not running"):
         css.add_fault("dies", node="1")
     css.add_fault("slow", node="2", factor=4)
-    for order in (0, 9, 12):  # the first two have nothing to do in this upgrade
+    for order in (0, 9, 12):  # the first two are no-ops in this upgrade
         css.add_fault("step", node="2", order=order)
     css.add_fault("step", node="2", order=10, times=2, message="the disk smells of smoke")
     broken = css.add_fault("no-start", node=named(3))
@@ -106,7 +106,7 @@ def test_a_full_disk_makes_the_check_refuse_until_it_is_freed(css):
     assert any("disk" in finding["rule"] for finding in found["findings"])
     css.clear_faults()
     found, end_s = css.call("POST", path, asked), time.monotonic() + 30
-    # Copies that had begun to leave the full node are on their way, at any speed for a moment.
+    # Shard copies that started to leave the full node are still relocating for a moment, at any simulation speed.
     while found["plan"] is None and time.monotonic() < end_s:
         assert {one["rule"] for one in found["findings"] if one["severity"] == "block"} == {"cluster_healthy"}
         found = css.call("POST", path, asked)
@@ -201,7 +201,7 @@ def test_impossible_clusters_raise_at_once():
 
 
 def test_the_command_serves_a_cluster_and_leaves_nothing(tmp_path, monkeypatch, capsys):
-    """As a person has it: another shell with the printed environment, and Ctrl-C in the end."""
+    """Follow a user's workflow: run commands with the printed environment variables, then press Ctrl-C."""
     environment = {**os.environ, "TMPDIR": str(tmp_path)}
     command = [sys.executable, "-m", "shardlift", "emulate", "--json", "--roles", "data=3,master=3", "--speed", "2000"]
     with subprocess.Popen(
@@ -245,10 +245,10 @@ def test_sigterm_during_the_start_leaves_nothing():
 
 
 def open_homes(pid: int) -> list[Path]:
-    """Return the temporary home of a process, which keeps it open."""
+    """Return the temporary state directories that a process has open."""
     links = []
     for descriptor in Path(f"/proc/{pid}/fd").iterdir():
-        with suppress(FileNotFoundError):  # the process closed it meanwhile
+        with suppress(FileNotFoundError):  # closed by the process in the meantime
             links.append(descriptor.readlink())
     return [link for link in links if link.name.startswith("shardlift-emulated-")]
 
@@ -256,7 +256,7 @@ def open_homes(pid: int) -> list[Path]:
 def test_a_new_home_removes_those_of_killed_processes(tmp_path: Path):
     with temporary_home(tmp_path) as used:
         killed, fresh = tmp_path / "shardlift-emulated-killed", tmp_path / "shardlift-emulated-fresh"
-        older = tmp_path / "shardlift-emulate-1"  # an older version may use it, and locks nothing
+        older = tmp_path / "shardlift-emulate-1"  # may be in use by an older version, which takes no lock
         for folder in (killed, fresh, older):
             folder.mkdir()
         for folder in (killed, used, older):
@@ -267,7 +267,7 @@ def test_a_new_home_removes_those_of_killed_processes(tmp_path: Path):
 
 
 def read_document(lines) -> str:
-    """One JSON document, from a stream that stays open after it."""
+    """Read one JSON document from a stream without waiting for the stream to close."""
     text = ""
     for line in lines:
         text += line

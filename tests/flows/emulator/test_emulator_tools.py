@@ -1,4 +1,4 @@
-"""What the emulator gives to a test suite: journal, answers on demand, reset, tokens, images and strictness."""
+"""Tests for the emulator's request journal, injected responses, reset, tokens, images and strict mode."""
 
 from __future__ import annotations
 
@@ -75,7 +75,7 @@ def refusal(answer: httpx.Response) -> tuple[int, str]:
     return answer.status_code, answer.json()["error_code"]
 
 
-# the journal
+# Request journal
 
 
 def test_the_journal_has_each_request_with_body_and_status_but_no_secret(css: Emulator) -> None:
@@ -102,7 +102,7 @@ def test_no_body_breaks_the_journal(css: Emulator, body: bytes) -> None:
     assert [one["status"] for one in css.requests()] == [405]
 
 
-# answers on demand
+# Injected responses
 
 
 def test_a_call_answers_any_status_code_and_body(css: Emulator) -> None:
@@ -132,7 +132,7 @@ def test_a_connection_is_cut_before_or_after_the_work(css: Emulator, lost: bool)
     assert [one["status"] for one in css.requests("upgrade_core")] == [None]
 
 
-# the start, and the way back there
+# Initial state and reset
 
 
 def test_a_reset_in_the_middle_of_a_task_returns_to_the_start(css: Emulator) -> None:
@@ -156,7 +156,7 @@ def test_a_reset_in_the_middle_of_a_task_returns_to_the_start(css: Emulator) -> 
 def test_same_always_has_a_newer_image(css: Emulator) -> None:
     installed = []
     for _ in range(2):
-        upgrade(css).raise_for_status()  # with the backup check, because there is a snapshot
+        upgrade(css).raise_for_status()  # passes the backup check, because there is a snapshot
         installed.append(ended(css)["imageInfo"]["displayName"])
     assert len({*installed, images(css, "same")[0]["displayName"]}) == 3
 
@@ -185,7 +185,7 @@ def test_a_user_and_a_password_give_a_token_and_the_endpoint(css: Emulator) -> N
     assert "horse" not in str(css.requests())
 
 
-# what a task shows
+# Task details
 
 
 def test_a_paused_task_names_its_node_and_the_reason(css: Emulator) -> None:
@@ -212,7 +212,7 @@ def test_a_batch_size_stops_nodes_together(strict: Emulator) -> None:
     assert (task["status"], task["batchSize"]) == ("SUCCESS", 2)
 
 
-# as strict as the service
+# Strict mode: the restrictions of the real service
 
 
 def test_only_a_failed_task_can_be_aborted_and_not_between_two_versions(strict: Emulator) -> None:
@@ -250,7 +250,7 @@ def test_one_node_in_a_zone_is_too_few_for_the_strict_emulator() -> None:
             assert (refusal(answer), "zone-a" in answer.text) == ((412, "CSS.0078"), True)
 
 
-# the page
+# Documentation
 
 
 def test_the_page_lists_all_calls() -> None:
@@ -262,5 +262,5 @@ def test_the_token_is_not_sent_to_a_proxy(css: Emulator, monkeypatch: pytest.Mon
     for name in ("no_proxy", "NO_PROXY"):
         monkeypatch.delenv(name, raising=False)
     monkeypatch.setenv("http_proxy", "http://127.0.0.1:1")
-    monkeypatch.setattr("urllib.request._opener", None)  # it reads the environment only once
+    monkeypatch.setattr("urllib.request._opener", None)  # the opener reads the environment only once
     assert css.call("GET", "/api/v1/clusters")["total"] == 1

@@ -1,4 +1,4 @@
-"""If one cluster answers like no engine, the work on all others goes on."""
+"""Tests that an unexpected response from one cluster does not stop the work on other clusters."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""An upgrade removes the cluster settings that the target archives, and records their values."""
+"""Tests that an upgrade removes the cluster settings that the new version archives, and records their values."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ async def lab(fast_home: Path) -> AsyncIterator[Lab]:
 
 
 def archive_on_new_master(lab: Lab, event: Event) -> None:
-    """Archive as a new master does. An old one runs ISM, which stores its setting again."""
+    """Archive settings as an upgraded master would. While an old node remains, ISM writes its setting again."""
     world = lab.world
     if event.order is not SubStep.CLUSTER_REJOIN or event.what != "begun":
         return
@@ -39,7 +39,7 @@ def archive_on_new_master(lab: Lab, event: Event) -> None:
     ("strategy", "downtime"), [(Strategy.IN_PLACE, False), (Strategy.DRAIN, False), (Strategy.IN_PLACE, True)]
 )
 async def test_the_upgrade_succeeds_and_lists_the_removed_values(lab: Lab, strategy: Strategy, downtime: bool) -> None:
-    if downtime:  # transient settings end with the restart
+    if downtime:  # transient settings do not survive a full-cluster restart
         lab.world.persistent[KNN] = lab.world.transient.pop(KNN)
     task = await lab.submit(strategy, policy=Policy(downtime=downtime))
     assert [one.evidence for one in task.plan.findings if one.rule == "no_archived_settings"] == [f"{KNN}=true"]

@@ -1,4 +1,4 @@
-"""The strategy `auto` moves only last started copies off a node. The node keeps its data."""
+"""Tests for the `auto` strategy, which moves only last started copies off a node and keeps its other data."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ ALONE = 50 * MIB
 
 
 async def with_one_alone(lab: Lab, **settings: str) -> None:
-    """Add an index of two shards without replicas."""
+    """Create an index with two shards and no replicas."""
     lab.world.create_index(IndexSpec("alone", 2, 0, ALONE, settings))
     await lab.clock.sleep(30)
 
@@ -55,7 +55,7 @@ async def test_auto_loses_nothing_without_replicas(lab: Lab) -> None:
 
 @pytest.mark.lab(nodes=6, zones=("zone-a", "zone-b", "zone-c"))
 async def test_a_replica_that_still_recovers_does_not_fail_the_batch(lab: Lab) -> None:
-    """The copy on one node of the batch is started. The other one needs minutes to recover."""
+    """One node in the batch has the started copy, and the other has a replica that takes minutes to recover."""
     task = await lab.submit(Strategy.AUTO, batch_size=2)
     recovering, started = (node.name for node in task.plan.batches[0])
     key = "index.routing.allocation.include._name"

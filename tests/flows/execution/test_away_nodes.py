@@ -1,4 +1,7 @@
-"""A task reports each node that it has stopped. After Ctrl-C, a command continues only for such nodes."""
+"""Tests that a task reports every node that it has stopped.
+
+After Ctrl-C, a command keeps running only to restart those nodes.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,7 @@ VIRTUAL_TIME = True
 
 
 async def list_misreported_effects(lab: Lab, task: Task) -> list[tuple[str, ...]]:
-    """Interrupt the task once after each change of a host. Return those after which it hides a stopped node."""
+    """Crash the task after each host change, and return the points at which a stopped node is not reported."""
     met, misreported = [], []
 
     def crash_once(*point: str) -> None:

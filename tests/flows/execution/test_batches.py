@@ -1,4 +1,4 @@
-"""Shardlift can upgrade several nodes of one zone together."""
+"""Tests for upgrading several nodes of the same zone as a batch."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ async def test_two_nodes_of_a_zone_are_away_together(lab: Lab) -> None:
 
 
 def handover(mate: str, old: str) -> Callable[[str, str, str], str]:
-    """Return a function that names a point of the handover, or returns an empty string."""
+    """Return a function that labels the points of a master handover. Other points get an empty label."""
     names = {("exclude_from_voting", mate): "exclude mate", ("exclude_from_voting", old): "exclude master"}
     names["clear_voting_exclusions", ""] = "clear"
 
@@ -54,7 +54,10 @@ def handover(mate: str, old: str) -> Callable[[str, str, str], str]:
 
 
 async def test_the_new_master_is_not_in_the_batch_of_the_old_one(lab: Lab) -> None:
-    """Without its exclusion, the other node of the batch would be the next master. A crash leaves no exclusion."""
+    """The other node in the batch would be elected if it were not excluded from voting.
+
+    Crashes during the handover must not leave a voting exclusion behind.
+    """
     task = await lab.submit(Strategy.IN_PLACE, batch_size=2)
     mate, old = (node.name for node in task.plan.batches[-1])
     assert old == lab.world.elected
@@ -112,7 +115,7 @@ async def test_an_abort_after_a_crash_in_a_handover_leaves_no_exclusion(lab: Lab
 
 
 async def test_a_batch_does_not_stop_if_the_others_cannot_elect_a_master(lab: Lab) -> None:
-    """After the safety check, the engine shrank the voting configuration."""
+    """The engine shrinks the voting configuration after the safety check has passed."""
     task = await lab.submit(Strategy.IN_PLACE, batch_size=2)
     batch = [node.name for node in task.plan.batches[0]]
 
@@ -177,7 +180,7 @@ async def test_the_task_fails_if_one_node_of_a_batch_does_not_start(lab: Lab) ->
 
 @pytest.mark.lab(**SIX)
 async def test_a_failure_before_the_shutdown_stops_no_node_of_the_batch(lab: Lab) -> None:
-    """The retry begins with the first sub-step of both nodes."""
+    """A retry starts both nodes over from the first sub-step."""
     task = await lab.submit(Strategy.IN_PLACE, batch_size=2)
     second = task.plan.batches[0][1].name
 

@@ -1,4 +1,4 @@
-"""Upgrades in which a person works on the hosts. Here, the test is this person."""
+"""Tests for manual upgrades, in which an operator does the work on the hosts. The tests act as the operator."""
 
 from __future__ import annotations
 
@@ -98,7 +98,7 @@ async def test_two_nodes_with_one_name_are_the_persons_to_repair(lab: Lab, monke
 
 
 async def test_the_person_brings_the_release_also_to_hosts_that_shardlift_reaches(lab: Lab) -> None:
-    """People choose this way for what Shardlift cannot install, such as another engine."""
+    """Operators choose a manual upgrade for releases that Shardlift cannot install, such as a different engine."""
     task, person = await lab.submit(Strategy.AUTO, policy=BY_HAND), Person(lab)
     async with lab.driven():
         await lab.until_blocked(task, f"on {task.total[0]}")
@@ -146,7 +146,7 @@ async def test_a_program_is_only_for_adopted_clusters(lab: Lab) -> None:
 
 
 async def test_no_second_program_while_that_of_a_lost_server_may_run(lab: Lab) -> None:
-    """The other server had another home, so this one cannot see when its program ends."""
+    """The crashed server used a different state directory, so this one cannot tell when its host command exits."""
     task, database = await lab.submit(policy=BY_HAND), lab.service.store.database
     ran = lab.service.settings.home / "ran"
     await set_policy(database, task.id, lambda _: Policy(host_command=("/bin/touch", str(ran))), approved=True)
@@ -170,7 +170,7 @@ async def test_no_second_program_while_that_of_a_lost_server_may_run(lab: Lab) -
 
 
 async def test_a_paused_task_holds_nothing_while_a_node_waits_to_be_stopped(lab: Lab) -> None:
-    """Otherwise, the engine would not rebuild the copies of a node that dies during the pause."""
+    """Allocation must be enabled so that the engine can rebuild the copies of a node that fails during the pause."""
     task = await lab.submit(Strategy.IN_PLACE, policy=BY_HAND)
     async with lab.driven() as driving:
         await lab.until_blocked(task, "you: on")

@@ -1,4 +1,4 @@
-"""An upgraded canary has no shard copies until a person approves it."""
+"""Tests that an upgraded canary receives no shard copies until an operator approves it."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ async def test_a_canary_has_no_copy_until_a_person_approves_it(lab: Lab, strateg
     canary = task.total[0]
     assert [node.canary for node in task.plan.nodes] == [True, False, False]
     lab.world.write_every(5)
-    # A spare node runs the new version, too.
+    # With `surge`, rejection is not offered, because the spare node also runs the new version.
     answers = (WaitAction.APPROVE,) if strategy is Strategy.SURGE else (WaitAction.APPROVE, WaitAction.REJECT)
     async with lab.driven() as driving:
         waits = await lab.until_blocked(task, "approval")
@@ -37,7 +37,7 @@ async def test_a_canary_has_no_copy_until_a_person_approves_it(lab: Lab, strateg
         assert (node.up, str(node.version), copies_on(lab, canary)) == (True, "3.4.0", 0)
         assert [key for key in lab.world.persistent if ".exclude." in key] == [EXCLUDE_NAME], "a second cancels it"
         lab.world.create_index(IndexSpec("meanwhile", 2, 1))
-        # Someone removes the exclusion.
+        # Another client removes the exclusion.
         lab.world.put_cluster_setting("persistent", EXCLUDE_NAME, None)
         await lab.clock.sleep(60)
         assert copies_on(lab, canary) == 0
@@ -91,7 +91,7 @@ async def test_abort_while_a_canary_waits(lab: Lab) -> None:
 
 
 async def test_a_retry_excludes_the_canary_before_it_starts(lab: Lab) -> None:
-    """The failure restored all settings. The exclusion must be there again before the engine starts."""
+    """The failure reverts all settings, so the retry must reapply the exclusion before the node starts."""
     task = await lab.submit(policy=CANARY)
     canary = lab.world.nodes[task.total[0]]
     canary.starts = False

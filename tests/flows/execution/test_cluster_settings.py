@@ -1,4 +1,4 @@
-"""During a task, Shardlift sets how many copies a node may recover at once."""
+"""Tests for the limit on concurrent shard recoveries per node that Shardlift sets during a task."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Upgrades and restarts in which all nodes stop together, and what happens to the nodes if one of them fails."""
+"""Tests for full-cluster restarts, with and without an upgrade, including node failures."""
 
 from __future__ import annotations
 
@@ -65,6 +65,7 @@ async def test_an_upgrade_that_relies_on_a_snapshot_warns_that_it_has_no_rollbac
 
 
 async def test_a_worker_of_an_earlier_release_finds_no_batches_to_roll(lab: Lab) -> None:
+    """A worker of an earlier release must not find batches that it would run as a rolling upgrade."""
     plan = (await submit(lab)).plan
     assert "batches" not in plan_to_json(plan)
     assert plan_from(plan_to_json(plan)) == plan
@@ -185,7 +186,7 @@ async def test_a_person_stops_all_nodes_and_starts_them_with_the_new_version(lab
             waits = (await lab.until_blocked(task, f"you: on {name}")).waits
             assert waits.kind is WaitKind.HOST
             await person.stop(name)
-        await lab.clock.sleep(320)  # longer than any time limit
+        await lab.clock.sleep(320)  # longer than any timeout
         for name in (MASTER, DATA):
             await person.upgrade(name)
         await driving
@@ -194,7 +195,7 @@ async def test_a_person_stops_all_nodes_and_starts_them_with_the_new_version(lab
 
 
 async def test_a_program_stops_all_nodes_before_it_starts_one(lab: Lab, tmp_path: Path) -> None:
-    """The test does on the hosts what the program should do."""
+    """The host command only logs its actions, and the test applies them to the simulated hosts."""
     task = await lab.service.move(RestartRequest(lab.cluster.id, policy=Policy(downtime=True, by_hand=True)))
     calls, person, lines = tmp_path / "calls", Person(lab), []
     program = Policy(

@@ -1,4 +1,4 @@
-"""The executor upgrades node by node, and continues after a crash at any point."""
+"""Tests that the executor upgrades one node at a time and resumes after a crash at any point."""
 
 from __future__ import annotations
 
@@ -15,10 +15,11 @@ VIRTUAL_TIME = True
 @pytest.mark.lab(indices=1, shards=3)
 @pytest.mark.parametrize("strategy", [Strategy.AUTO, Strategy.DRAIN, Strategy.SURGE])
 async def test_crash_at_every_point(lab: Lab, strategy: Strategy) -> None:
-    """`in_place` does what `auto` does with nodes that have no last copies.
+    """Crash at every point of the upgrade, skipping nodes whose handling another strategy already covers.
 
-    Nodes that are alike crash in one strategy only: `auto` is special if there are last copies on the first node, and
-    `surge` when the spare node comes, and with the last node, which takes over its data.
+    `in_place` is omitted, because it matches `auto` on nodes without last copies. `auto` differs when the first node
+    has last copies. `surge` differs when it adds the spare node, and on the last node, which takes over the spare
+    node's data.
     """
     if strategy is Strategy.AUTO:
         lab.world.create_index(IndexSpec("alone", 3, 0, 50 * MIB))
@@ -34,7 +35,7 @@ async def test_crash_at_every_point(lab: Lab, strategy: Strategy) -> None:
     done = await lab.assert_upgraded(task.id)
     assert crashes == len(met)
     assert crashes >= 3 * 13 * (3 - len(not_at)), "each sub-step has at least three points"
-    # The elected master comes last, so the mastership moves once.
+    # The elected master is upgraded last, so the master changes only once.
     assert done.total[-1] == "lab-1-ess-esn-1-1"
     assert [name for name in lab.effects_of("stop") if name in done.total] == list(done.total)
     assert bool(lab.effects_of("set aside")) is strategy.empties

@@ -1,6 +1,6 @@
-"""`drain` moves each copy once, by explicit moves to the node that was upgraded last.
+"""Tests that `drain` moves each shard copy once, by moving it explicitly to the most recently upgraded node.
 
-`test_executor.py` proves that crashes repeat no move.
+`test_executor.py` checks that no move is repeated after a crash.
 """
 
 from __future__ import annotations
@@ -23,7 +23,6 @@ def all_bytes(lab: Lab) -> int:
 
 
 def moved_before_balancing(lab: Lab, task: Task) -> int:
-    """Return the bytes that nodes copied before the final balancing."""
     ends = [row.done_at for row in task.steps if row.done_at is not None]
     last_ms = int(max(ends).timestamp() * 1000)
     return sum(move.total_bytes for move in lab.world.recovered if move.started_at_ms <= last_ms)
@@ -31,7 +30,7 @@ def moved_before_balancing(lab: Lab, task: Task) -> int:
 
 @pytest.mark.parametrize(("nodes", "replicas"), [(3, 0), (4, 1)])
 async def test_copies_move_once_to_the_node_that_was_upgraded_last(fast_home: Path, nodes: int, replicas: int) -> None:
-    """Only copies of the first node move twice."""
+    """Only the first node's shard copies move twice."""
     async with open_lab(fast_home, nodes=nodes, indices=3, shards=nodes, replicas=replicas) as lab:
         whole, task = all_bytes(lab), await lab.submit()
         targets: dict[str, set[str]] = {}
@@ -48,7 +47,7 @@ async def test_copies_move_once_to_the_node_that_was_upgraded_last(fast_home: Pa
         for before, node in pairwise(task.total):
             assert targets[node] == {before}
         assert moved_before_balancing(lab, done) <= 1.05 * whole * (1 + 1 / nodes)
-        # The last node is empty then, and the engine gives it its share of the copies.
+        # The last node ends up empty, so the engine rebalances its share of the copies onto it.
         assert done.bytes_moved <= 1.05 * whole * (1 + 2 / nodes)
         held = Counter(copy.node for copy in lab.world.copies)
         assert max(held.values()) - min(held[node.name] for node in lab.world.nodes.values()) <= 1

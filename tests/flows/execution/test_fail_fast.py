@@ -1,4 +1,4 @@
-"""What a task waits for, and what ends it at once."""
+"""Tests for which conditions make a task wait and which make it fail immediately."""
 
 from __future__ import annotations
 
@@ -13,7 +13,10 @@ VIRTUAL_TIME = True
 
 
 async def failed_at(lab: Lab, task: Task, order: int) -> str:
-    """Assert that the task failed at this sub-step and restored all settings. Return the sub-step's desc."""
+    """Assert that the task failed at the given sub-step and reverted its settings.
+
+    Return the sub-step's description.
+    """
     ended = await lab.task(task)
     assert ended.status is TaskStatus.FAILED, ended.status
     row = next(row for row in ended.steps if row.status is StepStatus.FAILED)
@@ -99,7 +102,7 @@ async def test_the_task_fails_if_a_snapshot_takes_too_long(lab: Lab) -> None:
 
 
 async def test_the_stop_waits_for_a_snapshot_that_began_after_the_safety_check(lab: Lab) -> None:
-    """Policies of the engine take snapshots at any time. The stop would leave one without the shards of this node."""
+    """Snapshot policies can start a snapshot at any time, and stopping the node would leave it incomplete."""
     task = await lab.submit(Strategy.IN_PLACE)
     first = task.total[0]
     running: list[bool] = []
@@ -147,7 +150,7 @@ async def test_the_shutdown_waits_for_a_short_pause_of_another_node(lab: Lab) ->
 
 
 async def test_the_engine_tries_again_to_place_a_copy_and_its_reason_is_shown(lab: Lab) -> None:
-    """After five failures it gives up, and only a request lets it go on."""
+    """The engine stops allocating a shard after five failures, until it receives an explicit retry request."""
     task = await lab.submit(Strategy.IN_PLACE)
     first, key = task.total[0], "index.routing.allocation.exclude._name"
     tried: list[str] = []
@@ -155,7 +158,7 @@ async def test_the_engine_tries_again_to_place_a_copy_and_its_reason_is_shown(la
     def note(when: str, what: str, _where: str) -> None:
         if (when, what) == ("after", "retry_failed"):
             tried.append(what)
-            lab.world.put_index_setting("index-0", key, None)  # the cause is gone
+            lab.world.put_index_setting("index-0", key, None)  # remove the cause
 
     lab.fault = note
     everywhere = ",".join(lab.world.nodes)
@@ -167,7 +170,7 @@ async def test_the_engine_tries_again_to_place_a_copy_and_its_reason_is_shown(la
 
 @pytest.mark.lab(nodes=6, zones=("zone-a", "zone-b", "zone-c"))
 async def test_the_upgrade_does_not_wait_for_the_replicas_of_new_indices(lab: Lab) -> None:
-    """Two upgraded nodes are in one zone. Other zones have only old nodes, which cannot take these replicas."""
+    """Both upgraded nodes are in one zone, and the old nodes in the other zones cannot accept the new replicas."""
     lab.world.put_cluster_setting("persistent", AWARE_OF, "zone")
     task = await lab.submit()
     waited: list[int] = []
@@ -204,7 +207,7 @@ async def test_the_remedy_removes_archived_settings(lab: Lab) -> None:
 
 @pytest.mark.lab(replicas=0)
 async def test_an_evacuation_waits_for_free_disks(lab: Lab) -> None:
-    """Disks may free up on their own, so the task does not fail at once."""
+    """Disk space may become available without intervention, so the task does not fail immediately."""
     task = await lab.submit()
     first, *others = task.total
 

@@ -1,4 +1,7 @@
-"""A rejection that fails after the stop restarts the canary on the new version, and a retry finishes it."""
+"""Tests for a rejection that fails after the canary has stopped.
+
+The canary restarts on the new version, and a retry completes the rejection.
+"""
 
 from __future__ import annotations
 
@@ -42,7 +45,7 @@ async def test_the_driver_restarts_a_canary_that_still_has_the_new_version(lab: 
 
 
 async def test_the_new_version_never_starts_on_the_emptied_data_path(lab: Lab, upgrade: Task) -> None:
-    """It would write its metadata there, and a retry does not empty the node again."""
+    """The new version would write its metadata to the data path, which a retry does not empty again."""
 
     def refuse(when: str, what: str, _where: str) -> None:
         if (when, what) == ("before", "host.switch"):

@@ -1,4 +1,4 @@
-"""A failed task names the cause, restores all settings, and can be retried or aborted."""
+"""Tests that a failed task reports the cause, reverts all settings, and can be retried or aborted."""
 
 from __future__ import annotations
 
@@ -106,7 +106,7 @@ async def test_the_task_fails_if_another_node_dies(lab: Lab) -> None:
 
 @pytest.mark.parametrize(("order", "done"), [(3, 0), (8, 1)])
 async def test_an_abort_first_finishes_a_stopped_node(lab: Lab, order: int, done: int) -> None:
-    """It leaves a running node as it is."""
+    """A node that has not been stopped yet is left unchanged."""
     task = await lab.submit(Strategy.IN_PLACE)
     wanted = asyncio.Event()
     async with lab.driven(once(Event("begun", task.total[0], order), wanted.set)) as driving:
@@ -124,7 +124,7 @@ async def test_an_abort_first_finishes_a_stopped_node(lab: Lab, order: int, done
 
 
 async def test_an_abort_first_finishes_a_node_that_a_crash_left_stopped(lab: Lab) -> None:
-    """The journal does not have its shutdown yet."""
+    """The crash happens before the shutdown is recorded in the journal."""
     task = await lab.submit()
     first = task.total[0]
     await lab.crash_at("acted", first, 6)
@@ -170,7 +170,10 @@ async def test_a_failure_after_an_abort_keeps_the_account_of_the_nodes(lab: Lab)
 
 
 async def test_shardlift_keeps_the_settings_of_others(lab: Lab) -> None:
-    """One of them changes during the task. `tests/unit/execution/test_undo_log.py` has every case."""
+    """Another client changes one of the settings during the task.
+
+    `tests/unit/execution/test_undo_log.py` covers all cases.
+    """
     rate = "indices.recovery.max_bytes_per_sec"
     lab.world.transient[REBALANCE] = "replicas"
     lab.world.persistent |= {EXCLUDE_ID: "gone-node", rate: "80mb"}
@@ -194,7 +197,7 @@ async def test_shardlift_keeps_the_settings_of_others(lab: Lab) -> None:
 
 
 async def test_a_full_disk_does_not_fail_the_task(lab: Lab) -> None:
-    """The database refuses every write, so the task stays as it is. The next process continues as after a crash."""
+    """The task stays unchanged while database writes fail, so the next process can resume it as after a crash."""
     task = await lab.submit()
     database = lab.service.store.database
     real, full = database.write, False
@@ -217,7 +220,7 @@ async def test_a_full_disk_does_not_fail_the_task(lab: Lab) -> None:
 async def test_a_locked_database_refuses_the_request_and_loses_nothing(lab: Lab) -> None:
     task = await lab.submit()
     path = lab.service.settings.database_path
-    # Another process locks the file for longer than the time limit.
+    # Another process locks the file for longer than the timeout.
     blocker = sqlite3.connect(path, isolation_level=None)
     blocker.execute("BEGIN IMMEDIATE")
     with pytest.raises(StoreError, match="locked") as refused:
@@ -230,7 +233,7 @@ async def test_a_locked_database_refuses_the_request_and_loses_nothing(lab: Lab)
 
 
 async def test_a_task_that_cannot_begin_names_its_first_node(lab: Lab) -> None:
-    """Clients read the node of a FAILED task, and when the failed sub-step began."""
+    """Clients expect a FAILED task to have a current node and a start time for the failed sub-step."""
     await lab.submit()
 
     async def full(_image: object) -> None:

@@ -1,6 +1,6 @@
-"""A change of zones changes the list of forced zones too, and no copy of a shard loses its place.
+"""Tests that a zone migration updates the forced awareness zones and keeps every shard copy allocatable.
 
-`tests/unit/planning/test_zone_settings.py` has all lists, without moving nodes.
+`tests/unit/planning/test_zone_settings.py` covers all zone lists without moving nodes.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ def aware(lab: Lab, forced: str, layer: str = "persistent") -> None:
 
 @pytest.mark.lab(nodes=6, zones=(A, B, C), replicas=2)
 async def test_each_copy_has_a_place_at_every_moment_of_a_move(lab: Lab) -> None:
-    """The list is a transient setting here, and stays one."""
+    """The forced zones are a transient setting here, and must remain transient."""
     aware(lab, BEFORE, "transient")
     await lab.service.move(migrate(lab))
     seen: set[str | None] = set()

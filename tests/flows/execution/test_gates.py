@@ -1,4 +1,4 @@
-"""Gates and maintenance windows hold a task between two nodes. Operators can change them at any time."""
+"""Tests for gates and maintenance windows, which hold a task between nodes and can be changed at any time."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def policy(limit_ms: float, way: OnBreach, wait_timeout_s: float = 600) -> Polic
 
 
 def write_from(lab: Lab, node: str, order: int) -> Observer:
-    """Return an observer that lets clients write from this sub-step on."""
+    """Return an observer that starts client writes when the given sub-step starts."""
     return once(Event("begun", node, order), lambda: lab.world.write_every(1))
 
 
@@ -98,7 +98,7 @@ async def test_a_closed_gate_fails_the_next_node_until_it_opens(lab: Lab) -> Non
     assert (lab.world.persistent, lab.world.transient) == ({}, {})
     await lab.service.retry(task.id)
     assert (await lab.drive()).status is TaskStatus.FAILED, "the gate is still closed"
-    # A change of a FAILED task counts for its retry, and an open gate lets the task pass.
+    # A policy change on a FAILED task applies to its retry, which passes the now open gate.
     await lab.service.set_policy(task.id, PolicyChange(gates={"write_latency_ms": OPEN}))
     await lab.service.retry(task.id)
     await lab.crash_at("begun", second, 1)
@@ -167,7 +167,7 @@ async def test_a_new_gate_holds_before_the_next_node(lab: Lab) -> None:
 
 
 async def test_a_task_continues_when_its_window_opens(lab: Lab) -> None:
-    """The test begins on Monday at 02:00 UTC."""
+    """The simulated clock starts on Monday at 02:00 UTC."""
     windows = (Window.parse("mon 02:00-02:01"), Window.parse("mon 04:04-04:30 +02:00"))
     task = await lab.submit(policy=Policy(windows=windows))
     await lab.clock.sleep(55)

@@ -1,4 +1,7 @@
-"""If someone starts a half-upgraded node, Shardlift evacuates, checks and stops it again before it continues."""
+"""Tests for a partially upgraded node that an operator starts manually.
+
+Shardlift must evacuate, check and stop the node again before it continues.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +20,7 @@ SIX = {"nodes": 6, "zones": ("zone-a", "zone-b", "zone-c")}
 
 
 async def failed_at(lab: Lab, task: Task, node: str, what: str, *, when: str = "before") -> Task:
-    """Return the task after the host of the node has refused a call."""
+    """Run the task with an injected failure of the given host call, and return the failed task."""
 
     def refuse(*point: str) -> None:
         if point == (when, f"host.{what}", node):
@@ -32,9 +35,10 @@ async def failed_at(lab: Lab, task: Task, node: str, what: str, *, when: str = "
 
 
 async def started_by_hand(lab: Lab, node: str, *, alone: bool) -> None:
-    """Start the node, and wait until its copies are stable. It cannot join if all others are newer.
+    """Start the node and wait until its shard copies are stable.
 
-    `alone`: create an index whose only copy is on this node.
+    The node cannot join if all other nodes are newer. If `alone` is set, also create an index whose only copy is on
+    this node.
     """
     lab.world.start(lab.world.nodes[node])
     await lab.clock.sleep(30)
@@ -55,7 +59,7 @@ async def started_by_hand(lab: Lab, node: str, *, alone: bool) -> None:
 
 
 def watched(lab: Lab, node: str) -> list[tuple[bool, bool]]:
-    """Record each stop of the node: whether it was the master, and whether it had last copies."""
+    """Return a list that records, at each stop, whether the node was the master and whether it had last copies."""
     stops: list[tuple[bool, bool]] = []
 
     def observer(when: str, what: str, where: str) -> None:
@@ -80,7 +84,7 @@ async def assert_done(lab: Lab, task: Task) -> Task:
 
 
 async def upgraded(lab: Lab, task: Task, node: str, observer: Observer = lambda _event: None) -> Task:
-    """Drive until this node is upgraded, and to the end of the task if it is the last one."""
+    """Run the task until the node is upgraded, or to completion if it is the last node."""
     if node == task.total[-1]:
         await lab.drive(observer)
         return await assert_done(lab, task)
@@ -99,7 +103,10 @@ async def upgraded(lab: Lab, task: Task, node: str, observer: Observer = lambda 
 
 @dataclass(frozen=True)
 class Case:
-    """A node, the call that its host refuses, and the failed sub-step. `alone`: it gets a last copy afterwards."""
+    """A test case: the node, the host call that fails, and the sub-step that is expected to fail.
+
+    If `alone` is set, the node receives the only copy of a shard after the failure.
+    """
 
     strategy: Strategy
     at: int
@@ -134,7 +141,7 @@ async def test_a_retry_stops_the_node_again(lab: Lab, case: Case) -> None:
 
 
 async def test_in_place_a_last_copy_prevents_the_stop(lab: Lab) -> None:
-    """The safety check finds the last copy. Once someone stops the node, the task can continue."""
+    """The safety check fails on the last copy. The task can continue once an operator stops the node."""
     task = await lab.submit(Strategy.IN_PLACE)
     node = task.plan.nodes[0].name
     await failed_at(lab, task, node, "switch")
@@ -202,7 +209,7 @@ async def test_an_abort_first_finishes_the_node(lab: Lab) -> None:
 
 @pytest.mark.lab(**SIX)
 async def test_the_stopped_node_of_a_batch_comes_first(lab: Lab) -> None:
-    """Someone starts one of two stopped nodes. Shardlift first starts the other one, and then stops this one."""
+    """An operator starts one of two stopped nodes. Shardlift starts the other before stopping that node again."""
     task = await lab.submit(Strategy.IN_PLACE, batch_size=2)
     first, second = (plan.name for plan in task.plan.batches[0])
     await failed_at(lab, task, first, "switch")
@@ -223,7 +230,7 @@ async def test_the_stopped_node_of_a_batch_comes_first(lab: Lab) -> None:
 
 @pytest.mark.lab(**SIX)
 async def test_shardlift_checks_all_running_nodes_of_a_batch_again(lab: Lab) -> None:
-    """The task failed when one of two nodes had stopped. Someone started it, so both run."""
+    """The task fails after stopping one of two nodes. An operator starts that node, so both are running."""
     task = await lab.submit(Strategy.IN_PLACE, batch_size=2)
     first, second = (plan.name for plan in task.plan.batches[0])
 
@@ -262,7 +269,7 @@ async def test_shardlift_evacuates_a_canary_again(lab: Lab) -> None:
 
 
 async def test_after_a_crash_replicas_return_to_a_node_that_someone_started(lab: Lab) -> None:
-    """Shardlift keeps them back during the upgrade of a node. Its own safety check must not wait for them."""
+    """Shardlift disables replica allocation while it upgrades a node, which must not block its own safety check."""
     task = await lab.submit(Strategy.IN_PLACE)
     node = task.plan.nodes[0].name
 

@@ -1,4 +1,4 @@
-"""The commands that a person pastes on a host: the engine stops only once nothing can be missing any more."""
+"""Tests for the commands that an operator runs on a host. The engine stops only after all downloads succeed."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def test_the_engine_starts_once_with_its_new_plugins_and_options(
 ) -> None:
     (host.folder / "held").touch()
     line = commands("analysis-icu", installed_as=installed_as)
-    for _ in range(2):  # a person may paste it again
+    for _ in range(2):  # an operator may run the commands twice
         assert host.run(line) == 0, host.read("log")
         assert host.read("runs").split() == [package, "analysis-icu-3.4.0.zip"]
         assert not host.has("started-halfway")
@@ -72,7 +72,7 @@ def test_after_a_failed_installation_the_old_version_can_start(host: FakeHost) -
 
 
 def test_the_playbook_does_the_same(host: FakeHost) -> None:
-    """`old`: the version that is installed when the action begins. Shardlift may run each action twice."""
+    """Shardlift may run each action twice. `old` is the version that is installed when the action starts."""
     usual = YAML(typ="safe").load(PLAYBOOK.read_text())[0]["vars"]
     values = {"engine": "opensearch", "version": "3.4.0", "get": usual["get"]}
 

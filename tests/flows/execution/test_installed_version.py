@@ -1,4 +1,4 @@
-"""No task starts a version that it has not planned, whenever the installation changes."""
+"""Tests that a task never starts an unplanned version, no matter when the installed package changes."""
 
 from __future__ import annotations
 
@@ -26,7 +26,10 @@ MODES = pytest.mark.parametrize("policy", [Policy(), DOWNTIME], ids=["rolling", 
 
 
 class PackageHosts(SimDriver):
-    """`replaced`: releases that were installed outside Shardlift. A node runs that release from its next start on."""
+    """A simulated driver whose packages can be replaced outside Shardlift.
+
+    `replaced` maps a node name to the externally installed release, which the node runs after its next start.
+    """
 
     replaced: dict[str, Image]
     reports_saved_version = True
@@ -59,7 +62,7 @@ def hosts(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> PackageHosts:
 
 
 def save_new_version(lab: Lab, key: str) -> None:
-    """Make the rollback data what earlier releases saved if the new package was already installed."""
+    """Put the new version into the rollback data, as earlier releases did if the new package was already installed."""
     for node in lab.world.nodes.values():
         node.kept[key] = replace(node.kept[key], image_id=NEW.id, version=NEW.version)
 

@@ -1,4 +1,4 @@
-"""Machine learning and transforms pause while nodes stop, but not while a task waits for days."""
+"""Tests that machine learning jobs and transforms are paused while nodes restart, but not during long waits."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ BOTH = {"ml", "transform"}
 
 
 def paused_at_stops(lab: Lab) -> list[set[str]]:
-    """Let jobs work. Return a list that gets the upgrade modes at each stop of a node."""
+    """Start ML and transform jobs, and return a list that records the upgrade modes at each node stop."""
     lab.world.jobs |= BOTH
     found: list[set[str]] = []
 
@@ -38,7 +38,7 @@ async def test_jobs_work_while_a_canary_waits(lab: Lab) -> None:
 
 
 async def test_jobs_work_while_a_task_rests(lab: Lab) -> None:
-    """A closed maintenance window takes the same way as a pause."""
+    """A closed maintenance window uses the same code path as a pause."""
     stops = paused_at_stops(lab)
     task = await lab.submit(Strategy.IN_PLACE)
     await lab.crash_at("begun", task.total[0], SubStep.CLUSTER_REJOIN)
@@ -91,7 +91,7 @@ async def test_the_task_says_that_the_engine_refused_the_pause(lab: Lab) -> None
 
 @pytest.mark.parametrize("alternative", [True, False])
 async def test_the_canary_has_no_ml_role_or_the_task_warns(lab: Lab, alternative: bool) -> None:
-    """The elected master is no alternative, because it is upgraded last."""
+    """The elected master cannot be the canary, because it is upgraded last."""
     lab.world.jobs.add("ml")
     unchanged = await lab.submit(Strategy.IN_PLACE, policy=Policy(canary=True))
     await lab.service.abort(unchanged.id)

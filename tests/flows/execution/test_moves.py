@@ -1,4 +1,4 @@
-"""Shardlift moves nodes between zones, replaces them and restarts them."""
+"""Tests for zone migrations, node replacements and restarts."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ async def test_shardlift_evacuates_a_node_before_it_replaces_it(lab: Lab) -> Non
 
 @pytest.mark.lab(indices=60, rejoin_timeout_s=90)
 async def test_without_migration_the_new_node_recovers_from_other_copies(lab: Lab) -> None:
-    """It may take its time, as long as copies arrive."""
+    """Shard recovery may exceed the rejoin timeout as long as it makes progress."""
     node = lab.cluster.nodes[1]
     request = ReplaceRequest(lab.cluster.id, node.name, migrate_data=False)
     report = await lab.service.check_move(request)

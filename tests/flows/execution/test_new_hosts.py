@@ -1,4 +1,4 @@
-"""Nodes move to other hosts, and keep their ids and names."""
+"""Tests for moving a node to a new host while keeping its ID and name."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def move(lab: Lab, **more: object) -> ReplaceRequest:
 
 
 async def address(lab: Lab) -> tuple[str, str]:
-    """Return where the database and the node itself say that it is."""
+    """Return the node's address as stored in the database and as the node itself reports it."""
     node = (await lab.service.cluster(lab.cluster.id)).nodes[1]
     return node.address, lab.world.nodes[node.name].address
 
@@ -75,7 +75,7 @@ async def test_a_node_that_does_not_start_there_returns_to_its_old_host(lab: Lab
 
 
 async def test_a_node_that_has_joined_under_another_name_is_not_stopped(lab: Lab) -> None:
-    """It may have taken the only copy of a new index."""
+    """The node may already hold the only copy of a new index."""
     task = await lab.service.move(move(lab))
     name, host = task.total[0], task.plan.nodes[0].host
 

@@ -1,4 +1,4 @@
-"""A task pauses, resumes and aborts only between two nodes."""
+"""Tests that a task pauses, resumes and aborts only between nodes."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ Request = Callable[[str], Awaitable[Task]]
 
 
 async def drive_while(lab: Lab, task: Task, node: int, order: int, *requests: Request) -> Task:
-    """Drive the task. Send these requests when this sub-step begins."""
+    """Run the task and send the given requests when the given sub-step starts."""
     moment = asyncio.Event()
     async with lab.driven(once(Event("begun", task.total[node], order), moment.set)) as driving:
         await moment.wait()
@@ -27,7 +27,7 @@ async def drive_while(lab: Lab, task: Task, node: int, order: int, *requests: Re
 
 
 async def test_pause_crash_restart_resume_success(lab: Lab) -> None:
-    """The spare node of `surge` stays meanwhile."""
+    """The spare node of the `surge` strategy stays in the cluster during the pause."""
     lab.world.transient[REBALANCE] = "replicas"
     task = await lab.submit(Strategy.SURGE)
     paused = await drive_while(lab, task, 0, 0, lab.service.pause, lab.service.pause)
@@ -59,7 +59,7 @@ async def test_pause_crash_restart_resume_success(lab: Lab) -> None:
 
 @pytest.mark.parametrize("point", [("journaled", 0, 12), ("begun", 1, 0), ("acted", 0, 6)])
 async def test_a_task_never_pauses_with_a_half_upgraded_node(lab: Lab, point: tuple[str, int, int]) -> None:
-    """The server crashed between two nodes, or within a node."""
+    """The server crashes either between two nodes or in the middle of a node's upgrade."""
     what, node, order = point
     task = await lab.submit(Strategy.IN_PLACE)
     await lab.crash_at(what, task.total[node], order)

@@ -1,4 +1,4 @@
-"""Programs of the operator that work on hosts."""
+"""Tests for running an operator's host commands as subprocesses."""
 
 from __future__ import annotations
 
@@ -16,7 +16,6 @@ from shardlift.system.program import run_program
 
 
 def begun(output: Path) -> None:
-    """Wait until the program has written something."""
     while not output.exists() or not output.read_text():
         time.sleep(0.05)
 
@@ -37,7 +36,7 @@ async def test_a_program_that_hangs_ends_with_its_children(tmp_path: Path) -> No
     pid = tmp_path / "pid"
     argv = ("/bin/sh", "-c", f"sleep 600 & echo $! > {pid}; wait")
     assert (await run_program(argv, tmp_path / "out", timeout_s=1)).code is None
-    async with asyncio.timeout(60):  # the kernel ends killed processes a moment later
+    async with asyncio.timeout(60):  # killed processes take a moment to exit
         with suppress(psutil.NoSuchProcess):
             while psutil.Process(int(pid.read_text())).status() != psutil.STATUS_ZOMBIE:  # noqa: ASYNC110
                 await asyncio.sleep(0.05)

@@ -1,4 +1,4 @@
-"""Shardlift raises the recovery limit while copies leave idle nodes, and restores it afterwards."""
+"""Tests that Shardlift raises the recovery rate limit while it evacuates idle nodes, and restores it afterward."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ BASE = 40 * MIB
 
 @asynccontextmanager
 async def large_lab(home: Path, *, replicas: int = 1, copy_mib: int = 4096, **settings: object) -> AsyncIterator[Lab]:
-    """Yield three nodes with two copies of 4 GiB each. An evacuation takes minutes."""
+    """Yield a three-node cluster with two 4 GiB shard copies per node, so that an evacuation takes minutes."""
     async with open_lab(home, indices=1, shards=3, replicas=replicas, **settings) as lab:
         for index in lab.world.indices.values():
             index.copy_bytes = copy_mib * MIB
@@ -40,7 +40,10 @@ async def lab(fast_home: Path) -> AsyncIterator[Lab]:
 
 
 def puts_of(lab: Lab, before: Callable[[str], None] = lambda _value: None) -> list[str]:
-    """Record each value that Shardlift gives the limit. `before` runs first, and may raise."""
+    """Return a list that records each recovery rate limit that Shardlift sets.
+
+    The `before` callback runs before each change, and may raise an error.
+    """
     seen: list[str] = []
 
     def observer(when: str, what: str, where: str) -> None:
@@ -56,7 +59,7 @@ def puts_of(lab: Lab, before: Callable[[str], None] = lambda _value: None) -> li
 
 @asynccontextmanager
 async def meanwhile(lab: Lab, work: Callable[[], Awaitable[None]], *, every_s: float = 0) -> AsyncIterator[None]:
-    """Run `work` at the same time, once or again and again."""
+    """Run `work` in the background, either once or every `every_s` seconds."""
 
     async def repeat() -> None:
         while True:
@@ -87,7 +90,7 @@ def put(lab: Lab, value: str | None, layer: str = "persistent") -> Callable[[], 
 
 
 def raised(task: Task) -> dict[str, int]:
-    """Return the raised limits in MiB per second, by evacuated node."""
+    """Return the raised limit for each evacuated node, in MiB per second."""
     found = {row.node: row.evidence.get("recovery_limit_raised_to_bytes_per_s") for row in task.steps if row.order == 0}
     return {name: size // MIB for name, size in found.items() if isinstance(size, int)}
 
@@ -102,7 +105,7 @@ def bears(lab: Lab, load: float | None, number: int = -1) -> Callable[[], None]:
 
 
 def rows(lab: Lab) -> list[tuple[str | None, str, int]]:
-    """Return the rows of the undo log, as another process reads them."""
+    """Read the recovery limit's undo log rows over a separate connection, as another process would."""
     with sqlite3.connect(lab.service.settings.database_path) as database:
         query = "SELECT before, ours, restored FROM setting_change WHERE key = ? ORDER BY id"
         return database.execute(query, (RECOVERY_LIMIT,)).fetchall()
@@ -125,7 +128,7 @@ async def test_copies_leave_idle_nodes_faster(fast_home: Path, strategy: Strateg
 
 
 async def test_shardlift_restores_the_limit_after_each_evacuation_and_reports_it(lab: Lab) -> None:
-    """The undo log has each value before the cluster has it."""
+    """Each value is written to the undo log before it is applied to the cluster."""
     logged: list[tuple[str, str]] = []
 
     def note(value: str) -> None:
@@ -196,7 +199,10 @@ async def test_a_closed_gate_restores_the_limit(lab: Lab) -> None:
 
 
 async def test_the_value_of_someone_else_counts(lab: Lab) -> None:
-    """Here it is as high as the raised limit. `tests/unit/execution/test_undo_log.py` has other values."""
+    """The other client's value equals the raised limit.
+
+    `tests/unit/execution/test_undo_log.py` covers other values.
+    """
     seen = puts_of(lab)
     task = await lab.submit()
     second = task.total[1]
@@ -227,7 +233,7 @@ async def test_shardlift_does_not_change_an_unlimited_rate(lab: Lab) -> None:
 
 @pytest.mark.parametrize("then", ["is aborted", "has factor 1"])
 async def test_the_limit_is_restored_after_a_crash(lab: Lab, then: str) -> None:
-    """`test_executor.py` has crashes at every change of the limit, after which the task goes on."""
+    """Resuming the task after a crash at each limit change is covered in `test_executor.py`."""
     task = await lab.submit()
     count = 0
 
@@ -291,7 +297,7 @@ async def test_shardlift_restores_the_limit_after_a_failure(fast_home: Path) -> 
 
 
 async def test_reading_the_load_takes_a_small_share_of_the_time(lab: Lab) -> None:
-    """The slower the cluster answers, the later Shardlift asks again."""
+    """The polling interval grows with the cluster's response time."""
     engine = type(lab.service.backend.engine(lab.cluster))
     real = engine.nodes_with_load
     looks: list[tuple[datetime, datetime]] = []

@@ -1,4 +1,7 @@
-"""A rejected canary returns to its old version and joins empty. Until then, it gets no shards and no clients."""
+"""Tests for rejecting a canary, which reverts to its old version and rejoins the cluster empty.
+
+Until then, it receives no shards and no client traffic.
+"""
 
 from __future__ import annotations
 
@@ -68,7 +71,7 @@ async def test_a_crash_at_each_point_keeps_shards_and_clients_away_from_the_new_
     await lab.service.set_hook(lab.cluster.id, HOOK)
     task = await waiting(lab)
     canary, before = lab.world.nodes[task.total[0]], len(lab.world.effects)
-    await lab.service.reject(task.id)  # no process drives the task now
+    await lab.service.reject(task.id)  # no process is running the task now
     await lab.crash_at("begun", canary.name, 0)
     drive = lab.drive
 
@@ -105,7 +108,7 @@ async def test_a_rejection_ends_a_pause_and_no_later_approval_counts(lab: Lab) -
     for late in (lab.service.approve(task.id), lab.service.set_policy(task.id, PolicyChange(canary=False))):
         with pytest.raises(RefusedError, match="an operator rejected its canary"):
             await late
-    for late in ({"approved": True}, {"paused": True}):  # requests that have read the task before the rejection
+    for late in ({"approved": True}, {"paused": True}):  # requests that read the task before the rejection
         await lab.service.store.request(task.id, **late)
     resumed = await lab.service.resume(task.id)
     assert (resumed.approved, resumed.paused) == (False, False)
@@ -193,7 +196,7 @@ async def test_a_canary_is_not_emptied_while_a_closed_index_may_be_on_its_disk(l
         await lab.service.reject(task.id)
     assert "POST shut/_open" in refused.value.remedy
     del lab.world.indices["shut"]
-    lab.world.indices["index-0"].closed = True  # a newer release keeps it in the routing table
+    lab.world.indices["index-0"].closed = True  # newer releases keep a closed index in the routing table
     await lab.service.reject(task.id)
 
 
@@ -237,7 +240,7 @@ async def test_after_a_failure_the_canary_stays_out_until_an_operator_decides(la
 
 @pytest.mark.lab(clients=1)
 async def test_a_canary_without_data_joins_empty_too(lab: Lab) -> None:
-    """Its folder has the state of the node, which the old version refuses as well."""
+    """Even a node without shards stores metadata in its data path, which the old version refuses to load."""
     task = await waiting(lab)
     assert not lab.world.nodes[task.total[0]].holds_data
     await lab.service.reject(task.id)
@@ -290,7 +293,7 @@ async def test_by_hand_it_says_what_to_do_and_waits_for_the_old_version(lab: Lab
 
 
 async def test_a_program_fetches_before_the_stop_and_gets_an_action_of_its_own(lab: Lab, tmp_path: Path) -> None:
-    """The test does on the host what the program should do."""
+    """The host command only logs its actions, and the test applies them to the simulated host."""
     task, person, calls = await waiting(lab), Person(lab), tmp_path / "calls"
     program = ("/bin/sh", "-c", f'echo "$SHARDLIFT_ACTION $SHARDLIFT_VERSION" >>{calls}')
     database, canary, seen = lab.service.store.database, task.total[0], 0
@@ -326,7 +329,7 @@ async def test_its_upgrade_path_ends(lab: Lab) -> None:
 
 
 class Tidied(SimDriver):
-    """Hosts on which tasks leave files, as they do over SSH."""
+    """A simulated driver that records cleanup calls, as if tasks left files on its hosts like they do over SSH."""
 
     inspects = True
     tidied: tuple[str, ...] = ()

@@ -1,4 +1,4 @@
-"""Rolling restarts, with what an operator wants done on each host meanwhile."""
+"""Tests for rolling restarts, including operator scripts and host reboots."""
 
 # ruff: noqa: ASYNC240  (nothing else runs meanwhile)
 
@@ -108,7 +108,7 @@ async def test_a_person_restarts_the_nodes(lab: Lab, script: Path) -> None:
 
 
 async def test_a_program_gets_one_action_after_the_other(lab: Lab, script: Path, tmp_path: Path) -> None:
-    """The test does on the hosts what the program should do."""
+    """The host command only logs its actions, and the test applies them to the simulated hosts."""
     task = await lab.service.move(restart(lab, by_hand=True, script=str(script), reboot=True))
     calls = tmp_path / "calls"
     program = ("/bin/sh", "-c", f'echo "$SHARDLIFT_NODE $SHARDLIFT_ACTION $SHARDLIFT_SCRIPT" >>{calls}')

@@ -1,4 +1,4 @@
-"""Before Shardlift stops a node in place, it waits until the copies there can return without copying files."""
+"""Tests for waiting on retention leases before an in-place stop, so that shards recover without copying files."""
 
 from __future__ import annotations
 

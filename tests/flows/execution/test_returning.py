@@ -1,4 +1,7 @@
-"""Copies that do not return, and what appears during a task: a filter, an index without replicas, another address."""
+"""Tests for shard copies that cannot return to a restarted node, and for cluster changes during a task.
+
+The changes are a new allocation filter, a new index without replicas, and a new node address.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +35,7 @@ def new_index_on(lab: Lab, name: str, *, pinned: bool = False) -> None:
 
 
 async def said(lab: Lab, task: Task, words: str) -> str:
-    """Wait until the running task says these words, and return all that it says."""
+    """Wait until the running task is blocked for a reason that contains the given text, and return the reason."""
     async with asyncio.timeout(400):
         now = await lab.until_blocked(task, words)
     assert now.status is TaskStatus.RUNNING, now.fail_message
@@ -148,7 +151,7 @@ async def test_a_person_gets_the_remedy_for_a_new_index_that_stays(lab: Lab, str
 
 
 async def adopt(lab: Lab) -> None:
-    """Give each node a URL of its own, as an adoption does."""
+    """Give each node its own REST URL, as adopting a cluster does."""
     await lab.service.store.replace_cluster(
         replace(lab.cluster, nodes=tuple(replace(node, rest_url=node.url) for node in lab.cluster.nodes))
     )

@@ -1,4 +1,4 @@
-"""The two ends of an upgrade with kept files: a rollback, and `finalize`."""
+"""Tests for rolling back and finalizing an upgrade that has rollback data."""
 
 from __future__ import annotations
 
@@ -114,7 +114,7 @@ async def test_no_node_starts_before_all_have_returned(lab: Lab, upgrade: Task) 
     assert [node.pid for node in lab.world.nodes.values()] == [None, None]
     with calling(Level.PROJECT), pytest.raises(NotPermittedError):
         await lab.service.retry(back.id)
-    await Person(lab).start(MASTER)  # it has returned, and now accepts writes that the other one lacks
+    await Person(lab).start(MASTER)  # already restored, it now accepts writes that the other node lacks
     await lab.clock.sleep(120)
     lab.world.write()
     await lab.service.retry(back.id)

@@ -1,4 +1,4 @@
-"""After a rollback, snapshots that may reuse files of the new version do not count as backups."""
+"""Tests that, after a rollback, snapshots that may reuse the new version's files do not count as backups."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""An operator's script on a host. Here, the host is this machine, with a home folder of its own."""
+"""Tests for running an operator's script on a host, using the local machine with a temporary home directory."""
 
 from __future__ import annotations
 
@@ -60,14 +60,14 @@ async def test_its_first_line_names_the_interpreter() -> None:
 async def test_a_script_that_hangs_ends_with_all_that_it_has_started() -> None:
     ended = await run("sleep 1000 & echo $!; sleep 1000", timeout_s=1)
     assert ended.code is None
-    with suppress(psutil.NoSuchProcess):  # or nobody has collected it yet
+    with suppress(psutil.NoSuchProcess):  # the child is gone, or has not been reaped yet
         assert psutil.Process(int(ended.output)).status() == psutil.STATUS_ZOMBIE
 
 
 async def test_it_goes_on_without_shardlift(home: Path) -> None:
     script = "echo begun >>~/ran; until test -e ~/go; do sleep 0.1; done; echo done >>~/ran"
     waiting = asyncio.create_task(run(script))
-    while not (home / "ran").exists():  # noqa: ASYNC110  (nothing reports it)
+    while not (home / "ran").exists():  # noqa: ASYNC110  (there is no event to wait for)
         await asyncio.sleep(0.05)
     waiting.cancel()
     again = asyncio.create_task(run(script))
@@ -78,7 +78,7 @@ async def test_it_goes_on_without_shardlift(home: Path) -> None:
 
 
 async def test_a_script_that_something_ended_is_an_error_and_runs_again(home: Path) -> None:
-    """The shell that follows it is gone, too, as after a reboot."""
+    """The shell that supervises the script is killed too, as it would be by a reboot."""
     kill = (  # a minimal system has no pkill
         "read -r _ _ _ _ _ leader _ </proc/$$/stat; test -e ~/again || { touch ~/again; kill -KILL $leader 0; }"
     )

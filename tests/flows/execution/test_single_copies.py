@@ -1,4 +1,4 @@
-"""Restarts and moves of clusters whose indices have no replica, or one on every node."""
+"""Tests for restarts and moves when indices have no replicas, or have a copy on every node."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ async def test_a_restart_moves_single_copies_away_first(lab: Lab) -> None:
 
 
 async def test_a_replica_that_waits_for_a_repaired_node_refuses_no_restart(lab: Lab) -> None:
-    """Nobody knows the attributes of a node that is down, so the dry run finds no place for the replica."""
+    """The attributes of a node that is down are unknown, so the dry run cannot allocate the replica."""
     holders = [copy.node or "" for copy in lab.world.group(("index-0", 0))]
     lab.world.attributes = {name: {"disk": "ssd"} for name in holders}
     lab.world.put_index_setting("index-0", "index.routing.allocation.require.disk", "ssd")

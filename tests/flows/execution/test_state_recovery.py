@@ -1,4 +1,7 @@
-"""After a full-cluster restart, a cluster hides its settings and shards until its state is recovered."""
+"""Tests for delayed cluster state recovery after a full-cluster restart.
+
+Settings and shards cannot be read until the state is recovered.
+"""
 
 from __future__ import annotations
 

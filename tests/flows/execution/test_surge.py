@@ -1,4 +1,4 @@
-"""The strategy `surge` adds a spare node first, moves each copy once, and removes the spare node in the end."""
+"""Tests for the `surge` strategy, which adds a spare node, moves each shard copy once, and removes the spare."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def data_bytes(lab: Lab) -> int:
 
 
 async def failed_at_the_second(lab: Lab) -> tuple[Task, str]:
-    """Return a task whose second node does not start, and the name of this node."""
+    """Run an upgrade in which the second node fails to start. Return the task and that node's name."""
     task = await lab.submit(Strategy.SURGE)
     second = task.plan.nodes[1].name
     lab.world.nodes[second].starts = False
@@ -33,14 +33,13 @@ async def failed_at_the_second(lab: Lab) -> tuple[Task, str]:
 
 
 async def repaired(lab: Lab, node: str) -> None:
-    """Someone repairs the cluster, and starts the node."""
     lab.world.repair()
     lab.world.start(lab.world.nodes[node])
     await lab.clock.sleep(100)
 
 
 async def assert_as_before(lab: Lab, task: Task) -> None:
-    """Assert that the cluster has exactly its old nodes, and copies on each of them."""
+    """Assert that the cluster has exactly its original nodes, and that each holds shard copies."""
     await lab.assert_upgraded(task.id)
     own = [node.name for node in lab.cluster.nodes]
     assert list(lab.world.nodes) == own
@@ -74,7 +73,7 @@ async def test_every_copy_moves_once(lab: Lab) -> None:
 
 @pytest.mark.lab(replicas=0, shards=6)
 async def test_without_replicas_the_copies_leave_the_spare_node(lab: Lab) -> None:
-    """The spare node has last copies, so it may not stop with them."""
+    """The spare node holds last copies, so it must be evacuated before it stops."""
     task = await lab.submit(Strategy.SURGE)
     assert [(node.takes_over, node.empties_spare) for node in task.plan.nodes] == [(False, False)] * 2 + [(False, True)]
     await lab.drive()
@@ -149,7 +148,7 @@ async def test_shardlift_restarts_a_dead_spare_node_with_last_copies(lab: Lab) -
 
 @pytest.mark.parametrize("masters", [(), ("zone-a",) * 3])
 async def test_the_undo_log_has_a_spare_node_before_it_exists(fast_home: Path, masters: tuple[str, ...]) -> None:
-    """The spare node of `surge`, and the temporary master of a change of zones."""
+    """Covers both the spare node of `surge` and the temporary master of a zone migration."""
     async with open_lab(fast_home, masters=masters) as lab:
         if masters:
             await lab.service.move(MigrateRequest(lab.cluster.id, "zone-a", "zone-d", "ess-master"))
@@ -172,7 +171,7 @@ async def test_the_undo_log_has_a_spare_node_before_it_exists(fast_home: Path, m
 
 @pytest.mark.parametrize(("at", "order"), [(0, 0), (1, 5), (2, 6)])
 async def test_an_abort_removes_the_spare_node(lab: Lab, at: int, order: int) -> None:
-    """At sub-step 6, the last node has stopped, so Shardlift first finishes it."""
+    """At sub-step 6 the last node has already stopped, so Shardlift finishes upgrading it first."""
     task = await lab.submit(Strategy.SURGE)
     await lab.crash_at("acted", task.total[at], order)
     assert lab.spares != []

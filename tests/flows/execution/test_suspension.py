@@ -1,4 +1,4 @@
-"""A process that is suspended, for example by SIGSTOP, fails no healthy task when it continues."""
+"""Tests that suspending and resuming the process, for example with SIGSTOP, does not fail a healthy task."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""At the end of a task, the engine still balances shard copies."""
+"""Tests for the final rebalancing at the end of a task."""
 
 from __future__ import annotations
 
@@ -22,21 +22,24 @@ _LOOK_S = 30.0
 
 
 async def detail(lab: Lab) -> dict[str, Any]:
-    """The newest task as a client of the CSS API sees it."""
+    """Return the latest task as the CSS API reports it."""
     answer = await DetailPages(lab.service).page(lab.cluster.project_id, lab.cluster.id)
     newest: dict[str, Any] = json.loads(answer)["detailList"][0]
     return newest
 
 
 def ending(shown: dict[str, Any]) -> bool:
-    """Whether the last node is back, and the task has not ended yet."""
+    """Return whether the last node has rejoined while the task is still running."""
     states = [step["status"] for step in shown["currentNodeDetail"]]
     last = shown["totalNodes"].split(",")[-1]
     return shown["status"] == "RUNNING" and shown["currentNodeName"] == last and states[11] == "SUCCESS"
 
 
 async def watched(lab: Lab, until: Callable[[dict[str, Any]], bool] = lambda _shown: False) -> list[dict[str, Any]]:
-    """Drive the task, and look at it again and again. Stop the process at the first answer that `until` accepts."""
+    """Run the task while polling its details, and return all responses.
+
+    Stop the task's process at the first response for which `until` returns True.
+    """
     driving = asyncio.create_task(lab.drive())
     seen = [await detail(lab)]
     while not driving.done() and not until(seen[-1]):
@@ -50,7 +53,7 @@ async def watched(lab: Lab, until: Callable[[dict[str, Any]], bool] = lambda _sh
 
 @pytest.mark.lab(indices=6, rejoin_timeout_s=3000)
 async def test_a_running_task_always_names_a_node(lab: Lab) -> None:
-    """Also while the engine balances copies at the end, and after a crash there, which repeats nothing."""
+    """The current node is also reported during the final rebalancing, where a crash must not repeat any work."""
     for index in lab.world.indices.values():
         index.copy_bytes = 5000 * MIB
     task = await lab.submit(Strategy.DRAIN)

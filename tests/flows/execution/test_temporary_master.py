@@ -1,4 +1,4 @@
-"""A temporary master votes while dedicated masters change zones. In the end, Shardlift removes it."""
+"""Tests for the temporary master, which votes while dedicated masters change zones and is removed afterward."""
 
 from __future__ import annotations
 
@@ -32,12 +32,12 @@ def masters_of(lab: Lab) -> list[str]:
 
 
 def eligible(lab: Lab) -> list[str]:
-    """Return the nodes that work and can become master."""
+    """Return the names of the running master-eligible nodes."""
     return [node.name for node in lab.world.nodes.values() if node.working and node.eligible]
 
 
 def votes_at_stops(lab: Lab) -> Callable[[str, str, str], None]:
-    """Return a check for each stop of a master: three others can vote, and all voters run."""
+    """Return a hook that asserts, before each master stops, that three others can vote and all voters are up."""
 
     def observer(when: str, what: str, where: str) -> None:
         if (when, what) != ("before", "host.stop") or not lab.world.nodes[where].eligible:
@@ -101,7 +101,7 @@ async def test_it_joins_before_the_first_move_and_leaves_after_the_last(lab: Lab
 
 @pytest.mark.lab(zones=(A,), masters=(A, A, A))
 async def test_data_nodes_move_first_and_without_it(lab: Lab) -> None:
-    """All nodes change zones. The elected master comes last."""
+    """All nodes change zones, and the elected master moves last."""
     task = await lab.service.move(MigrateRequest(lab.cluster.id, A, D))
     assert [node.spare for node in task.plan.nodes] == [None] * 3 + [SPARE_NAME] * 3
     assert [node.creates_spare for node in task.plan.nodes] == [False] * 3 + [True, False, False]
@@ -167,7 +167,7 @@ async def test_an_abort_removes_the_temporary_master(lab: Lab, at: int, order: i
 
 
 async def failed_at(lab: Lab, at: int) -> Task:
-    """Return a failed move: the master with this number does not start."""
+    """Run a migration in which the master at the given position fails to start, and return the failed task."""
     task = await lab.service.move(spread(lab))
     lab.world.nodes[task.total[at]].starts = False
     failed = await lab.drive()
@@ -191,7 +191,7 @@ async def test_it_waits_for_the_retry_of_a_failed_task(lab: Lab) -> None:
 
 
 async def test_after_an_abort_it_stays_until_the_masters_are_back(lab: Lab) -> None:
-    """One of three masters is away. Without the temporary master, only one would vote."""
+    """One of three masters is down. Without the temporary master, only one node would vote."""
     task = await failed_at(lab, 0)
     await lab.service.abort(task.id)
     await lab.drive()
@@ -246,7 +246,7 @@ async def test_shardlift_replaces_one_of_an_earlier_move_in_another_zone(lab: La
 
 
 async def test_elasticsearch_6_with_a_temporary_master(fast_home: Path) -> None:
-    """Three of four masters must vote. With the temporary one, three of five."""
+    """The quorum is three of four masters, or three of five with the temporary master."""
     image = sim_image("6.8.23", EngineKind.ELASTICSEARCH)
     async with open_lab(fast_home, masters=(A,) * 4, runs=image, images=(image,)) as lab:
         lab.world.persistent["discovery.zen.minimum_master_nodes"] = "3"
@@ -261,7 +261,7 @@ async def test_elasticsearch_6_with_a_temporary_master(fast_home: Path) -> None:
 
 @pytest.mark.parametrize("order", [0, 12])
 async def test_shardlift_restarts_it_only_if_a_master_still_has_to_move(lab: Lab, order: int) -> None:
-    """It must run before the second master stops. After that, it may be gone."""
+    """The temporary master must be running before the second master stops, but is not needed afterward."""
     task = await lab.service.move(spread(lab))
     second = task.total[1]
 

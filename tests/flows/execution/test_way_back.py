@@ -1,4 +1,4 @@
-"""A node whose new version does not start gets its old one again, if host and cluster allow it."""
+"""Tests for reverting a node whose new version fails to start, where the host and the cluster allow it."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ VIRTUAL_TIME = True
 
 
 class Hosts(SimDriver, Revertible):
-    """Hosts that can go back, unless they raise `error`."""
+    """A simulated driver that can revert nodes. If `error` is set, a revert raises it instead."""
 
     error: Exception | None = None
     reverted = 0
@@ -44,7 +44,7 @@ class Hosts(SimDriver, Revertible):
 
 
 class Reverting(SimBackend):
-    """Simulated clusters on such hosts."""
+    """A simulated backend whose driver can revert nodes."""
 
     def hosts(self, cluster: Cluster) -> Driver:
         del cluster
@@ -62,7 +62,7 @@ def hosts(lab: Lab) -> Hosts:
 
 
 async def failed(lab: Lab, at: int) -> tuple[Task, str]:
-    """Return the task after this node did not start with the new version, and the name of the node."""
+    """Run an upgrade in which the given node fails to start on the new version. Return the task and node name."""
     task = await lab.submit(Strategy.IN_PLACE)
     name = task.plan.nodes[at].name
 
@@ -132,7 +132,7 @@ async def test_a_node_whose_old_version_refuses_the_data_keeps_the_new_one(lab: 
 
 
 async def test_a_slow_node_runs_the_new_version_although_the_task_has_failed(lab: Lab, hosts: Hosts) -> None:
-    """It had not answered in time, and its old version refuses the data."""
+    """The node does not respond in time, and its old version refuses to load the data."""
     task, hosts.error = await lab.submit(Strategy.IN_PLACE), DriverError("cannot downgrade a node")
     name, starts = task.plan.nodes[0].name, 0
 
@@ -154,7 +154,7 @@ async def test_a_slow_node_runs_the_new_version_although_the_task_has_failed(lab
 
 
 async def test_a_node_whose_engine_did_not_change_only_starts_again(lab: Lab, hosts: Hosts) -> None:
-    """Another package manager held the lock, for example."""
+    """The installation can fail without changes, for example if another package manager holds the lock."""
     task = await lab.submit(Strategy.IN_PLACE)
     name = task.plan.nodes[0].name
 
@@ -170,7 +170,7 @@ async def test_a_node_whose_engine_did_not_change_only_starts_again(lab: Lab, ho
 
 
 async def test_files_stay_as_they_are_if_the_old_version_cannot_be_had(lab: Lab, hosts: Hosts) -> None:
-    """A person may have repaired files of the new version."""
+    """An operator may have repaired the new version's files, so they must not be replaced."""
     hosts.error = CannotRevertError("it also failed to start before")
     task, name = await failed(lab, 0)
     assert f"{name} could not be reverted (it also failed to start before)" in str(task.fail_message)
@@ -213,7 +213,7 @@ async def test_a_host_that_is_silent_ends_the_task_all_the_same(lab: Lab, hosts:
 
 async def test_an_error_in_shardlift_itself_ends_the_task_all_the_same(lab: Lab, hosts: Hosts) -> None:
     hosts.error = KeyError("unit")
-    with capture_logs() as logs:  # to print the traceback takes seconds
+    with capture_logs() as logs:  # printing the traceback would take seconds
         task, name = await failed(lab, 0)
     assert "node recovery failed" in {line["event"] for line in logs}
     assert f"{name} was not reverted, because of an internal error in Shardlift" in str(task.fail_message)

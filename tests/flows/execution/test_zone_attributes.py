@@ -1,4 +1,4 @@
-"""A change of zones on clusters that have their own name for zones, their forced list in a file, or `balance`."""
+"""Tests for zone migrations with a custom awareness attribute, forced zones in a config file, or `balance`."""
 
 from __future__ import annotations
 
@@ -82,7 +82,7 @@ async def test_a_third_zone_is_refused_if_no_new_index_would_fit(lab: Lab) -> No
 
 
 async def test_an_index_on_every_node_does_not_hold_up_a_move_to_a_larger_zone(lab: Lab) -> None:
-    """Like OpenSearch's security index. Four nodes of one zone may have only three of its six copies."""
+    """The index mimics OpenSearch's security index. Four nodes in one zone may hold only three of its six copies."""
     racks(lab, "configured")
     lab.world.create_index(IndexSpec(".security", 1, 5, 1, {"index.auto_expand_replicas": "0-all"}))
     await lab.clock.sleep(60)

@@ -1,4 +1,4 @@
-"""Each cluster's engines run as a system user of their own when Shardlift is root."""
+"""Tests that each cluster runs as its own system user when Shardlift runs as root."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def accounts(tmp_path: Path) -> SystemUsers:
 
 @pytest.fixture
 def cluster_id(accounts: SystemUsers) -> Iterator[str]:
-    """An id that no other cluster of this machine has. Its user goes with the test."""
+    """Yield a unique cluster ID, and remove its system user after the test."""
     made = str(uuid.uuid4())
     yield made
     accounts.remove(made)
@@ -58,7 +58,7 @@ async def host_of(cluster_id: str, *, node_user: str = "") -> AsyncIterator[Fake
 
 
 def reads(user: NodeUser, path: Path) -> bool:
-    """Whether the user can read the file, or list the folder."""
+    """Return whether the user can read the file or list the directory."""
     words = ["ls" if path.is_dir() else "cat", str(path)]
     groups = {"user": user.uid, "group": user.gid, "extra_groups": []}
     return subprocess.run(words, capture_output=True, check=False, **groups).returncode == 0  # type: ignore[call-overload]
@@ -111,7 +111,7 @@ def test_a_user_that_still_runs_something_is_kept(accounts: SystemUsers, cluster
 def test_a_container_with_the_same_user_id_neither_keeps_the_user_nor_gives_it_its_id(
     accounts: SystemUsers, cluster_id: str
 ) -> None:
-    """Images choose ids of system users, too. `unshare` runs the process as a container would."""
+    """Container images also use system user IDs. `unshare` runs the process as a container would."""
     user = accounts.of_cluster(cluster_id)
     inside = ["unshare", "--pid", "--fork", "--kill-child", "setpriv", f"--reuid={user.uid}", "--clear-groups"]
     with subprocess.Popen([*inside, "sh", "-c", "echo; sleep 300"], stdout=subprocess.PIPE) as container:
@@ -141,7 +141,7 @@ async def test_engines_of_one_cluster_cannot_read_another_clusters_data(cluster_
 
 
 async def test_a_node_of_an_earlier_version_changes_its_user_when_it_is_started_again(cluster_id: str) -> None:
-    """Its engine runs as `nobody` until then, and is found and stopped as before."""
+    """Until the restart, the engine runs as `nobody`, and can still be found and stopped."""
     async with host_of(cluster_id, node_user="nobody") as host:
         data, before = host.root / "data", node_user("nobody")
         (data / "nodes" / "0").mkdir(parents=True)
@@ -149,7 +149,7 @@ async def test_a_node_of_an_earlier_version_changes_its_user_when_it_is_started_
         (data / "nodes" / "0" / "same").hardlink_to(data / "nodes" / "0" / "shard")
         for path in data.rglob("*"):
             os.chown(path, before.uid, before.gid)
-        host.root.chmod(0o755)  # as earlier versions made it
+        host.root.chmod(0o755)  # the mode that earlier versions used
         old = await host.driver.start(host.node)
         driver = LocalDriver(host.settings.model_copy(update={"node_user": ""}), host.store)
         assert await driver.process(host.node) == old
@@ -178,7 +178,7 @@ async def test_data_that_was_set_aside_under_the_former_user_is_discarded(cluste
 
 
 async def test_a_repeated_create_takes_nothing_from_a_node_that_runs(cluster_id: str) -> None:
-    """An earlier version was killed while it created the cluster, and this version continues."""
+    """An earlier version was killed while creating the cluster, and the current version resumes the work."""
     async with host_of(cluster_id, node_user="nobody") as host:
         old = await host.driver.start(host.node)
         driver = LocalDriver(host.settings.model_copy(update={"node_user": ""}), host.store)
@@ -189,7 +189,7 @@ async def test_a_repeated_create_takes_nothing_from_a_node_that_runs(cluster_id:
 
 
 async def test_a_change_of_user_takes_nothing_from_others(cluster_id: str) -> None:
-    """`nobody` could link files of other clusters into its data; those stay theirs."""
+    """`nobody` could link other clusters' files into its data directory. Those files must keep their owners."""
     async with host_of(cluster_id, node_user="nobody") as host:
         data, before = host.root / "data", node_user("nobody")
         others, roots = host.home / "others", host.home / "roots"

@@ -1,4 +1,4 @@
-"""Compose gets the stored variables, and none from the shell. A script in the place of Docker prints what it gets."""
+"""Tests that Compose receives the stored variables and none from the shell, using a stub `docker` script."""
 
 from __future__ import annotations
 

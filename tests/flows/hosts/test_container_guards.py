@@ -1,4 +1,4 @@
-"""The helper container of a Compose node refuses what the host agent refuses."""
+"""Tests that the helper container of a Compose node applies the same safety checks as the host agent."""
 
 from __future__ import annotations
 

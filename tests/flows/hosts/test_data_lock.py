@@ -1,4 +1,7 @@
-"""Whether an engine runs on a data folder: a lock that we cannot trust never means "no engine"."""
+"""Tests for detecting a running engine by its data directory lock.
+
+An untrusted lock file must never be taken to mean that no engine is running.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""The rollback data that an earlier release saved in a Compose project can be restored or deleted.
+"""Tests for restoring and deleting rollback data that an earlier release saved in a Compose project.
 
-`tools/make_old_compose_project.py COMMIT` records it. These tests need no Docker: they run the helper container's
-program directly. `tests/long/compose/test_earlier_releases.py` runs whole tasks.
+`tools/make_old_compose_project.py COMMIT` creates the recordings. These tests run the helper container's script
+directly, so they do not need Docker. `tests/long/compose/test_earlier_releases.py` runs complete tasks.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from shardlift.store.encryption import Encryption
 from shardlift.store.hooks import access_of
 
 RECORDINGS = sorted((Path(__file__).parents[2] / "data" / "compose").glob("*.tar.xz"))
-# An engine on which the old images have been pruned.
+# A fake Docker engine on which the old images have been pruned.
 DOCKER = """#!/bin/sh
 case "$1 $2" in
 "info --format") echo DOCKER_ID ;;
@@ -38,7 +38,10 @@ esac
 
 @dataclass(frozen=True)
 class Recording:
-    """`key`: of the node's rollback data, as today's code derives it from the state directory."""
+    """A Compose project that an earlier release recorded.
+
+    `key` identifies the node's rollback data. The current code derives it from the state directory.
+    """
 
     root: Path
     services: Services
@@ -56,7 +59,7 @@ def read_files(directory: Path) -> dict[Path, bytes]:
 
 
 def unpack(archive: Path, root: Path) -> None:
-    """Only the recorded locations of the project and of the volume are changed."""
+    """Extract a recording into `root`, rewriting only the stored paths of the project and the volume."""
     subprocess.run(["tar", "--no-same-owner", "-C", root, "-xf", archive], check=True)
     for file in root.glob("state/compose/*.json"):
         file.write_text(file.read_text().replace('"/srv/', json.dumps(f"{root}/").removesuffix('"')))

@@ -1,4 +1,4 @@
-"""The host agent refuses every argument that is not plain, and `HostAgent` finds the program and reads its answers."""
+"""Tests for the host agent's argument validation, and for how `HostAgent` locates it and parses its output."""
 
 import os
 import re
@@ -56,7 +56,7 @@ VERBS = {
     "saved": [KEY, UNIT, NAME],
     "write": [KEY, UNIT, NAME, "0" * 64],
 }
-# Each kind of argument meets all of these in one verb. The other verbs only meet the first.
+# Each kind of argument is tested with all of these patterns in one command. Other commands use only the first.
 HOSTILE = [
     "{};id",
     " ",
@@ -77,7 +77,7 @@ HOSTILE = [
 
 
 def run(*words: str) -> subprocess.CompletedProcess[str]:
-    """Run the program on this machine, never as root: if it accepted a wrong argument, it could do harm."""
+    """Run the agent locally as a non-root user, because an invalid argument that it accepted could cause damage."""
     nobody = {"user": 65534, "group": 65534, "extra_groups": []} if os.geteuid() == 0 else {}
     text = PROGRAM
     command = ["sh", "-s", "--", *words]

@@ -1,4 +1,4 @@
-"""The agent of Performance Analyzer has the engine's options, but it is no engine."""
+"""Tests for the Performance Analyzer agent, whose process has the engine's options but is not an engine."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def host() -> Iterator[AgentShell]:
 
 @contextmanager
 def java(host: AgentShell, main_class: str) -> Iterator[int]:
-    """Yield the pid of a process that looks as those of `bin/opensearch` and `bin/opensearch-cli` do."""
+    """Yield the PID of a process that imitates those started by `bin/opensearch` and `bin/opensearch-cli`."""
     words = [
         f"{host.folder}/bin/java",
         "-c",

@@ -1,6 +1,6 @@
-"""The host agent tells an outage of an apt repository from the errors and warnings that a healthy one causes.
+"""Tests that the host agent distinguishes an apt repository outage from harmless errors and warnings.
 
-The outputs are those of `apt-get update` 2.6.1 and 3.0.4, without repeated lines.
+The sample output comes from `apt-get update` 2.6.1 and 3.0.4, with repeated lines removed.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ W: {OLD_INDEX}""",
 
 
 def inspect(output: str) -> tuple[str, str]:
-    """Return the versions that count as available after `apt-get update` printed `output`, and the problem."""
+    """Return the available versions and the reported problem for the given `apt-get update` output."""
     with agent_shell() as host:
         host.write("update", f"{output}\n")
         host.program("apt-get", 'cat "$HOST/update"')

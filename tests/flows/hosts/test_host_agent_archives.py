@@ -1,4 +1,4 @@
-"""An archive as everyone unpacks it: configuration and data are in the engine's folder, and stay there."""
+"""Tests for default archive installations, whose configuration and data stay in the engine's directory."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ mkdir -p $task/$unit; test -e $task/$unit/plugins || : >$task/$unit/plugins
 as_engine() { "$@"; }
 """
 SHOW = "cd $home && cat bin/elasticsearch && ls lib && cat config/elasticsearch.yml data/books; package_state"
-# A program that fails from its nth call on, as after a power cut.
+# A fake `mv` that fails from its nth call onward, to simulate a power failure.
 MOVES = 'left=$(cat "$HOST/moves"); test "$left" -gt 0 || exit 1; echo $((left - 1)) >"$HOST/moves"; exec /bin/mv "$@"'
 
 
@@ -49,14 +49,17 @@ def switch(host: AgentShell, version: str) -> str:
 
 
 def test_the_programs_change_and_the_files_of_the_node_stay(host: AgentShell) -> None:
-    for version in (NEW, NEW, OLD, NEW):  # the way back works, and the next try
+    for version in (NEW, NEW, OLD, NEW):  # includes a revert and a second attempt
         assert switch(host, version) == ""
         assert host.run(f"{HERE} version={version}; {SHOW}").split() == state(version)
 
 
 @pytest.mark.parametrize("then", [NEW, OLD])
 def test_an_interruption_at_any_point_harms_nothing(host: AgentShell, then: str) -> None:
-    """Also the first file to look at, the engine's program, can be away. The node may not start before the end."""
+    """An interruption can leave even the engine's executable missing, which is the first file that is checked.
+
+    The node must not start until the installation is complete.
+    """
     host.program("mv", MOVES)
     for moves in range(8):
         host.write("moves", str(moves), 0o666)
@@ -70,7 +73,7 @@ def test_an_interruption_at_any_point_harms_nothing(host: AgentShell, then: str)
 
 
 def test_the_file_of_the_node_is_not_that_of_the_release(host: AgentShell) -> None:
-    """Otherwise all lines of people would count as the vendor's, and go with the next release."""
+    """Treating the node's file as the vendor's default would drop the operator's settings in the next release."""
     look = f"{HERE} describe_folders() {{ :; }}; name=elasticsearch.yml; version="
     assert host.run(f"{look}{NEW}; packaged_file") == "example: 1\n"
     assert "this host has no elasticsearch.yml of" in host.run(f"{look}{OLD}; packaged_file")

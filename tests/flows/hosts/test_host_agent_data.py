@@ -1,4 +1,4 @@
-"""The agent empties only proven data paths, and only the engine's own entries in them."""
+"""Tests that the host agent empties only verified data paths, and removes only the engine's entries from them."""
 
 import pytest
 
@@ -44,7 +44,7 @@ def mount(host, path):
 
 
 def empty(host, node_id=NODE_ID):
-    """Empty a node that was already down when the task began."""
+    """Empty the data paths of a node that was already down when the task started."""
     return host.run(f"{UNIT} printf %s '{node_id}' | confirm_data_paths && empty && discard")
 
 

@@ -1,4 +1,4 @@
-"""The host agent leaves a Data Node of Graylog alone, and says why."""
+"""Tests that the host agent refuses to manage a Graylog Data Node and explains why."""
 
 from __future__ import annotations
 

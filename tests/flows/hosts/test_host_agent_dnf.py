@@ -1,4 +1,4 @@
-"""The host agent waits for a lock of dnf, and speaks to dnf5 in its own words."""
+"""Tests for the host agent's handling of dnf locks and of the dnf5 command line."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import pytest
 from tests.support.fake_hosts.agent_shell import AgentShell, agent_shell
 
 HERE = "format=rpm package=opensearch version=3.4.0 SOURCES=$HOST/none VERSION_LOCKS=$HOST/versionlock.toml\n"
-# dnf 4 with `exit_on_lock`, while `locks` has lines: each call takes one.
+# A fake dnf 4 with `exit_on_lock`. It fails while the `locks` file has lines, and removes one line per call.
 LOCKED_DNF = r"""
 if test -s "$HOST/locks"; then
     sed -i 1d "$HOST/locks"
@@ -17,8 +17,8 @@ if test -s "$HOST/locks"; then
 fi
 case "$*" in *repoquery*) echo 3.4.0 ;; esac
 """
-# As its sources say: it refuses the options that it has dropped, ends no line of a format by itself, hides excluded
-# and locked versions, and checks no signature while it downloads.
+# A fake dnf5, based on its source code. It rejects removed options, adds no newline to a query format, hides excluded
+# and locked versions, and does not verify signatures when it downloads.
 DNF5 = r"""
 shown=2.19.4 format= to=.
 for word; do
@@ -91,7 +91,7 @@ def test_a_lock_that_stays_is_the_cause_and_not_the_source(host: AgentShell) -> 
 
 
 def test_dnf_also_downloads_the_installed_version(host: AgentShell) -> None:
-    """A way back needs it. For that version, `install` and `downgrade` end well without any file."""
+    """Recovery needs the installed version's package, but `install` and `downgrade` succeed without fetching it."""
     download = 'for word; do case $word in --downloaddir=*) echo rpm >"${word#*=}/opensearch-3.4.0.rpm" ;; esac; done'
     host.program("dnf", f'case "$*" in *repoquery*) echo 3.4.0 ;; *reinstall*) {download} ;; esac')
     assert host.run(f"{HERE} stage; staged") == "staged\trpm\n"

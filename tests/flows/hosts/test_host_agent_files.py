@@ -1,4 +1,4 @@
-"""What the host agent does with the files of a node when a package is installed, and before."""
+"""Tests for how the host agent handles a node's files before and during a package installation."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ unit=opensearch.service
 home=$HOST/engine conf=$HOST/config key=task-1 task=$STATE/tasks/task-1 REHEARSAL=$HOST/rehearsal
 mkdir -p $task/$unit; : >$task/$unit/config.tar
 """
-# The installer of the security plugin leaves a file alone that has one of its settings. A comment is none.
+# The security plugin's installer skips a file that already has a security setting. Comments do not count.
 INSTALLER = """
 grep -q '^plugins.security' "$HOST/config/opensearch.yml" ||
     echo 'plugins.security.ssl.http.pemcert_filepath: esnode.pem' >>"$HOST/config/opensearch.yml"
@@ -74,7 +74,7 @@ def test_plugins_that_people_have_removed_stay_away(host: AgentShell) -> None:
     ("version", "refusal"), [("8.19.0", ""), ("7.17.29", "does not include the plugin repository-s3")]
 )
 def test_a_plugin_that_has_become_a_part_of_the_engine_is_removed(host: AgentShell, version: str, refusal: str) -> None:
-    """Elasticsearch 8 has it as a module, and there is no file of the plugin."""
+    """Elasticsearch 8 ships repository-s3 as a module, so no plugin file exists for it."""
     host.write(PLUGIN.format("repository-s3"), "version=7.17.28\n")
     host.write("plugins", "plugin\trepository-s3\t7.17.28\textra\n")
     script = f"""{HERE} package=elasticsearch version={version}
@@ -99,7 +99,7 @@ def test_the_log_is_that_of_the_engine(host: AgentShell) -> None:
 
 
 def test_the_performance_analyzer_runs_again_if_it_ran_before(host: AgentShell) -> None:
-    """OpenSearch's packages for dnf only stop it."""
+    """OpenSearch's RPM packages stop Performance Analyzer but do not restart it."""
     host.write("config/opensearch.yml", "")
     finished = (
         f"{HERE} describe() {{ :; }}; backup >/dev/null; UNITS=$HOST/units; finish; cat $HOST/started 2>/dev/null"

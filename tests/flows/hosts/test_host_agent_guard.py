@@ -1,4 +1,4 @@
-"""From its stop until Shardlift starts it, nothing else starts the engine: no Puppet, no package script, no reboot."""
+"""Tests for the systemd drop-in that stops Puppet, package scripts and reboots from starting a stopped engine."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from shardlift.hosts.protocol import Completed
 from tests.support.fake_hosts.agent_shell import AgentShell, agent_shell
 from tests.support.fake_hosts.scripted_host import FakeHost, installed_agent
 
-# systemd, with one unit. It starts nothing whose condition fails, and says that it has done so.
+# A fake systemd with one unit. If the unit's condition fails, `start` reports success without starting it.
 SYSTEMCTL = r"""
 guard=$HOST/units/opensearch.service.d/shardlift-installs.conf
 case "$*" in
@@ -64,7 +64,7 @@ def test_if_the_installation_cannot_begin_the_old_version_may_start(host: AgentS
 
 
 def noted(host: AgentShell, text: bytes) -> str:
-    """Return the command that gives this note to the agent."""
+    """Write the note to a file, and return the command that passes it to the agent."""
     host.write("note", "").write_bytes(text)
     return f"note {hashlib.sha256(text).hexdigest()} <$HOST/note"
 

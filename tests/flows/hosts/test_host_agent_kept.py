@@ -1,4 +1,4 @@
-"""A host keeps all that the old version needs, and returns to it. This node is an archive with two data folders."""
+"""Tests for saving and restoring rollback data, using an archive installation with two data directories."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ import pytest
 from tests.support import needs
 from tests.support.fake_hosts.agent_shell import AgentShell, agent_shell
 
-FIRST, SECOND = "1" * 64, "2" * 64  # attempts
+FIRST, SECOND = "1" * 64, "2" * 64  # rollback attempt IDs
 SHARD = "nodes/0/indices/books/0"
 KEPT = "shardlift-kept-task"
 VERIFIED = "version\t7.17.0\n"
@@ -40,12 +40,12 @@ echo "ActiveState=$(cat $HOST/active)"; echo User=root; echo Group=$(id -gn); ec
 echo MainPID=$AGENT
 echo "ExecStart={ path=$HOST/engine/bin/elasticsearch ; }"
 """
-# The agent dies before its nth rename.
+# A fake `mv` that kills the agent before its nth rename.
 MOVES = """
 left=$(cat "$HOST/moves"); test "$left" -gt 0 || { kill -9 $AGENT; exit 1; }
 echo $((left - 1)) >"$HOST/moves"; exec /bin/mv "$@"
 """
-# It dies before each rename that it has not tried before.
+# A fake `mv` that kills the agent the first time that it tries each rename.
 EACH_MOVE = """
 move=$(echo "$PWD $*" | sed 's/newer[.][A-Za-z0-9]*//')
 grep -qsxF -- "$move" "$HOST/tried" || { echo "$move" >>"$HOST/tried"; kill -9 $AGENT; exit 1; }
@@ -63,14 +63,14 @@ def ask(host: AgentShell, verb: str, *words: str) -> str:
 
 
 def files(host: AgentShell, *folders: str) -> dict[str, str]:
-    """Return the files of the node, without those that it keeps."""
+    """Return the contents of the node's files. Rollback data is excluded unless directories are specified."""
     paths = [path for folder in folders or ("engine", "one", "disk") for path in (host.folder / folder).rglob("*")]
     found = {str(path.relative_to(host.folder)): path.read_text() for path in paths if path.is_file()}
     return {name: text for name, text in found.items() if folders or KEPT not in name}
 
 
 def upgrade(host: AgentShell, *, written: bool = True) -> None:
-    """Do what Elasticsearch 8 does."""
+    """Change the node's files as an upgrade to Elasticsearch 8 would."""
     host.run("set +f; cd $HOST; for d in one two; do mv $d/nodes/0/* $d; rm -r $d/nodes; echo 8 >$d/nodes; done")
     host.run("cd $HOST/engine; rm -r lib plugins/own config/certs")
     for name in ("bin/elasticsearch", "lib/elasticsearch-8.19.0.jar", "config/elasticsearch.keystore"):

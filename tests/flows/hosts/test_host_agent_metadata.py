@@ -1,4 +1,4 @@
-"""The copy of a node gets its metadata whole or not at all, and starts only in its sandbox."""
+"""Tests that a rehearsal copies a node's metadata completely or not at all, and starts only in its sandbox."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def host() -> Iterator[AgentShell]:
 
 
 def copied(host: AgentShell, number: int = 1) -> dict[str, str | None]:
-    """Return the files of a data folder of the copy with their text, and its empty folders."""
+    """Return the file contents of a rehearsal data directory, by path. Empty directories map to None."""
     top = host.folder / f"rehearsal/data{number}"
     return {
         str(path.relative_to(top)): path.read_text() if path.is_file() else None

@@ -1,4 +1,4 @@
-"""What the host agent does for a node that gets an empty disk, or comes to another host."""
+"""Tests for the host agent commands that empty a node's data path or move a node to another host."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def test_old_data_go_aside_once_and_are_deleted_later(host: AgentShell) -> None:
     assert host.run(f"{DESCRIBED} discard && ({shown})") == "./nodes/new\n"
 
 
-# The folders of the test belong to its user, who takes the place of root.
+# The test's user owns these directories, and stands in for root.
 SPARE = f"""{DESCRIBED} describe
 root_only() {{ :; }}
 here=$task/$unit parcel=$HOST/parcel package=opensearch version=2.19.4 user=$(id -un) group=$(id -gn)
@@ -97,7 +97,7 @@ def test_the_analyzers_switches_do_not_count_as_data(host: AgentShell, other: st
 
 
 def test_an_abort_deletes_no_shard_copy(host: AgentShell) -> None:
-    """The node may have taken the only copy of a new index before it failed."""
+    """The node may have received the only copy of a new index before it failed."""
     for name in ("systemctl", "dpkg"):
         host.program(name, "echo MainPID=0")
     script = f"""{SPARE} echo "$HOST/data" >"$here/was-empty" && tar -cf "$here/before.tar" -T /dev/null

@@ -1,4 +1,4 @@
-"""The host agent says what the next start of an engine would meet, and how sure that is."""
+"""Tests for the host agent's report on whether an engine can start again, and how certain that is."""
 
 from __future__ import annotations
 
@@ -16,7 +16,8 @@ from tests.support.fake_hosts.agent_shell import AgentShell, agent_shell
 from tests.support.fake_hosts.scripted_host import installed_agent
 
 VARIABLE = "OPENSEARCH_KEYSTORE_PASSPHRASE_FILE"
-# The vendor's unit. `show` prints only the properties that it is asked for; `own` has those of a drop-in.
+# A fake systemctl with the vendor's unit. `show` prints only the requested properties. The `own` file holds the
+# properties of a drop-in.
 SYSTEMCTL = r"""
 case $1 in
 show-environment) cat "$HOST/manager" ;;
@@ -129,7 +130,7 @@ def certified(host: AgentShell) -> AgentShell:
     )
     subprocess.run(["sh", "-c", make], cwd=host.folder / "config", check=True, capture_output=True)
     host.write("config/opensearch.yml", "http.keystore: http.p12\ntransport.certificate: transport.crt\n")
-    host.program("openssl", 'exec setsid -w /usr/bin/openssl "$@"')  # as over SSH, it has no terminal
+    host.program("openssl", 'exec setsid -w /usr/bin/openssl "$@"')  # no terminal, as over SSH
     return host
 
 

@@ -1,4 +1,7 @@
-"""The host agent names the programs that disturb an upgrade, and no others, so that people read the warning."""
+"""Tests for detecting programs that could interfere with an upgrade.
+
+False positives must be avoided, or operators would ignore the warning.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +11,7 @@ import pytest
 
 from tests.support.fake_hosts.agent_shell import AgentShell, agent_shell
 
-# `timers` has the active ones. A timer runs the service of the same name.
+# A fake systemctl. The `timers` directory holds the active timers, and each runs the service of the same name.
 SYSTEMCTL = r"""
 case "$*" in
 list-units*.timer*) ls "$HOST/timers" ;;
@@ -22,7 +25,7 @@ kind='deb opensearch' format=deb product=opensearch unit=opensearch.service
 CONFIGURED=$HOST/configured CRON=$HOST/cron SOURCES=$HOST/sources
 interference | cut -f 2
 """
-# Debian has these on each host. The settings are those of Debian and Ubuntu.
+# Every Debian host has this job. The settings are the defaults of Debian and Ubuntu.
 DAILY = "[Service]\nExecStart=/usr/lib/apt/apt.systemd.daily install\n"
 SETTINGS = """
 APT::Periodic::Unattended-Upgrade "1";
@@ -48,7 +51,7 @@ def host() -> Iterator[AgentShell]:
         made.program("systemctl", SYSTEMCTL)
         made.program("apt-config", 'cat "$HOST/settings"')
         made.program("dpkg-query", 'test -e "$HOST/held" && echo hold || echo install')
-        made.program("stat", "echo 0 755")  # only root can change each folder
+        made.program("stat", "echo 0 755")  # report every directory as writable only by root
         made.write("settings", SETTINGS)
         for name, text in HARMLESS.items():
             made.write(name, text)

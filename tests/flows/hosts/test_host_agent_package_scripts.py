@@ -1,4 +1,4 @@
-"""How the host agent prepares for the scripts of Elasticsearch's packages, and undoes their side effects."""
+"""Tests for how the host agent prepares for Elasticsearch package scripts and undoes their side effects."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import pytest
 
 from tests.support.fake_hosts.agent_shell import AgentShell, agent_shell
 
-# The test's user takes the place of root, except in `shared`.
+# The test's user stands in for root, except in `shared`.
 DESCRIBED = """
 kind='deb elasticsearch' format=deb product=elasticsearch package=elasticsearch version=8.19.0 prefix=ES unit=es.service
 home=$HOST/engine conf=$HOST/config key=task-1 task=$STATE/tasks/task-1 MAP_COUNT=$HOST/map_count

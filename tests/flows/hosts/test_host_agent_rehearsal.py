@@ -1,4 +1,4 @@
-"""The rehearsal gives the copy of a node the unit, the environment and the rights that the node itself will have."""
+"""Tests that a rehearsal uses the systemd unit, environment and permissions that the real node will have."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ unit=opensearch.service conf=$HOST/config UNITS=$HOST/units REHEARSAL=$HOST/rehe
 seen="FragmentPath=$HOST/{UNIT}
 DropInPaths=$HOST/{DROP_IN} $HOST/{GUARD}"
 """
-# The header of a keystore, and whether it has a password.
+# A keystore header, up to the byte that indicates whether it has a password.
 KEYSTORE = b"\x3f\xd7\x6c\x17\x13opensearch.keystore\x00\x00\x00\x04"
 
 
@@ -30,13 +30,13 @@ def host() -> Iterator[AgentShell]:
         made.write(ENVIRONMENT, "OLD=1\n")
         made.program("rpm", 'cat "$HOST/listed" 2>/dev/null')
         made.program("systemctl", "true")
-        made.program("stat", "echo 0 755")  # only root can change each folder
+        made.program("stat", "echo 0 755")  # report every directory as writable only by root
         made.write("config/none", "")
         yield made
 
 
 def packaged(host: AgentShell, name: str, text: str) -> None:
-    """Let the new package bring this file of the host."""
+    """Add a file to the unpacked new package, at the given host path."""
     host.write(f"rehearsal/new{host.folder}/{name}", text)
 
 
@@ -66,7 +66,10 @@ def test_the_copy_has_the_environment_of_the_new_package(host: AgentShell) -> No
 def test_a_keystore_with_a_password_stays_as_old_as_on_the_host(
     host: AgentShell, password: int, mode: int, *, closes: bool
 ) -> None:
-    """A package renews only a keystore without one. Then the node does it, if it may write to the folder."""
+    """A package upgrades only keystores that have no password.
+
+    Otherwise the node upgrades the keystore, which requires write access to the directory.
+    """
     keystore = host.write("config/opensearch.keystore", "")
     keystore.write_bytes(KEYSTORE + bytes([password]))
     keystore.parent.chmod(mode)
@@ -81,7 +84,7 @@ def test_a_folder_that_the_new_unit_closes_is_closed_for_the_copy(host: AgentShe
 
 
 def run_start_script(host: AgentShell, environment: str) -> str:
-    """Return the JVM options of a copy whose start script sources the environment file, as in a package."""
+    """Return the JVM options of a rehearsal whose start script sources the environment file, as in a package."""
     original = host.write(ENVIRONMENT, environment)
     prepare = f"{HERE} ENVIRONMENT_DIRECTORIES=$HOST/default heap_mib=512; mkdir -p $REHEARSAL;"
     host.program("chown", "true")
@@ -130,7 +133,7 @@ def test_a_temporary_directory_that_only_the_start_script_sets_is_replaced_too(h
     [
         ({"a.size": "16mb", "a.size.max_headroom": "-1", "b": "$(id)"}, "-Ea.size=16mb -Ea.size.max_headroom=-1"),
         ({}, ""),
-        (None, "-Enode.search.cache.size=1gb"),  # as from an earlier release
+        (None, "-Enode.search.cache.size=1gb"),  # as sent by an earlier release
     ],
 )
 def test_the_copy_gets_the_settings_that_shardlift_sends(

@@ -1,4 +1,4 @@
-"""Which configuration files a recovery restores, sets aside and leaves alone."""
+"""Tests for which configuration files a recovery restores, moves aside or leaves unchanged."""
 
 import pytest
 

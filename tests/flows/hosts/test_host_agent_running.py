@@ -1,4 +1,4 @@
-"""What the host agent saves of a release that is still running, although another one has been installed."""
+"""Tests for backing up a release that is still running after a different one has been installed."""
 
 import hashlib
 import tarfile

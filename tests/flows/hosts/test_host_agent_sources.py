@@ -1,4 +1,4 @@
-"""The host agent finds a release in each source that the host knows."""
+"""Tests that the host agent finds releases in all package repositories that are configured on the host."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import pytest
 
 from tests.support.fake_hosts.agent_shell import AgentShell, agent_shell
 
-# As the manuals of the vendors write them.
+# Repository definitions as they appear in the vendors' manuals.
 ELASTIC = """
 [elasticsearch]
 name=Elasticsearch repository for 9.x packages
@@ -21,7 +21,8 @@ MIRROR = "[mirror]\nbaseurl=https://mirror.example/opensearch/3.x/yum\nenabled =
 OTHERS = "[base]\nbaseurl=https://linux.example/9\n\n[debug]\nbaseurl=https://linux.example/debug\nenabled=0\n"
 ENABLED = "[opensearch-3.x]\nbaseurl=https://artifacts.example/opensearch\nenabled=1\n# enabled=0\n"
 
-# Like dnf, it uses a disabled source only if a command names it. `dead` in its folder: this source does not answer.
+# A fake dnf that uses a disabled repository only if the command enables it. A `dead-NAME` file makes that repository
+# unreachable.
 DNF = r"""
 sources= names=' '
 for word; do
@@ -85,7 +86,7 @@ E: The repository 'https://example/2.x/apt stable InRelease' is not signed.
 
 
 def test_a_source_of_apt_that_is_rejected_counts_alone(host: AgentShell) -> None:
-    """Debian 13 rejects the key of an old source, while the one with the target works."""
+    """Debian 13 rejects the key of an old repository, while the repository with the target version works."""
     host.program("apt-cache", APT)
     look = f'format=deb package=opensearch output="{REJECTED}"\n'
     assert host.run(f'{look} offered "$output"').split() == ["3.4.0"]
@@ -93,6 +94,6 @@ def test_a_source_of_apt_that_is_rejected_counts_alone(host: AgentShell) -> None
 
 
 def test_a_host_without_apt_and_dnf_says_so(host: AgentShell) -> None:
-    """It is a SUSE server, for example."""
+    """SUSE servers, for example, have neither package manager."""
     (host.folder / "bin/dnf").unlink()
     assert "has neither apt nor dnf" in host.run(f'{LOOK} rpm_refresh; source_problem "$output"')

@@ -1,4 +1,7 @@
-"""The local driver, with scripts as engines: it starts each once, finds and stops it, and harms no other process."""
+"""Tests for the local driver, using shell scripts as fake engines.
+
+The driver must start each engine only once, find and stop it, and never affect another process.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +31,7 @@ from tests.support.forked import exit_code, fork
 
 @contextlib.asynccontextmanager
 async def host_with(script: str = RUNS) -> AsyncIterator[FakeHost]:
-    """A host with one created node; its process dies with the test."""
+    """Yield a host with one node, and delete the node and its process afterward."""
     with open_home() as home:
         host = FakeHost(home, script=script)
         await host.create()
@@ -39,7 +42,7 @@ async def host_with(script: str = RUNS) -> AsyncIterator[FakeHost]:
 
 
 async def console_has(host: FakeHost, text: str) -> tuple[str, ...]:
-    """The console's lines once `text` is among them."""
+    """Wait until the console log contains `text`, and return its lines."""
     for pause_s in [0.01] * 20 + [0.1] * 100:
         lines = await host.driver.log_tail(host.node)
         if any(text in line for line in lines):
@@ -53,7 +56,7 @@ def spawn(*words: str) -> subprocess.Popen[bytes]:
 
 
 def spawn_zombie() -> subprocess.Popen[bytes]:
-    """A zombie: a process that has ended, and whose parent has not noticed."""
+    """Return a child process that has exited but has not been reaped."""
     ended = spawn("true")
     os.waitid(os.P_PID, ended.pid, os.WEXITED | os.WNOWAIT)
     return ended
@@ -65,7 +68,7 @@ def reap(process: subprocess.Popen[bytes]) -> None:
 
 
 def give_to_engine(host: FakeHost, file: Path) -> None:
-    """What the engine itself would have made belongs to its user."""
+    """Make the engine's user the owner of a file, as if the engine had created it."""
     user = (host.root / "data").stat()
     os.chown(file, user.st_uid, user.st_gid)
 
@@ -143,7 +146,7 @@ async def test_an_engine_that_ignores_sigterm_gets_sigkill_after_the_time_limit(
 
 
 async def test_a_call_that_is_cancelled_ends_with_its_effect(tmp_path: Path) -> None:
-    """Its caller releases the cluster lease next. After that, nothing may happen on the host."""
+    """The caller releases the cluster lease next, and the host must not change after that."""
     words = ["sh", "-c", 'cd "$0" && touch begun && sleep 0.5 && touch done', str(tmp_path)]
     call = asyncio.create_task(ThisMachine().run(words, timeout_s=60))
     while not (tmp_path / "begun").exists():  # noqa: ASYNC110  (another process writes it)
@@ -202,7 +205,10 @@ async def test_another_process_with_the_recorded_pid_is_neither_found_nor_ended(
 
 
 def start_by_hand(data: Path, lock: str) -> tuple[subprocess.Popen[bytes], psutil.Process, subprocess.Popen[bytes]]:
-    """An engine in the session of a person's shell, with its lock held; its child; another process of that session."""
+    """Start an engine that holds the data lock, as if from an operator's shell.
+
+    Return the engine, its child process, and an unrelated process in the same session.
+    """
     engine = subprocess.Popen([sys.executable, "-c", BY_HAND, str(data / lock), str(data)], stdout=subprocess.PIPE)
     assert engine.stdout is not None
     return engine, psutil.Process(int(engine.stdout.readline())), subprocess.Popen(["sleep", "300"])
@@ -211,7 +217,7 @@ def start_by_hand(data: Path, lock: str) -> tuple[subprocess.Popen[bytes], psuti
 @pytest.mark.skipif(sys.platform != "linux", reason="we know only on Linux who holds a lock")
 @pytest.mark.parametrize("lock", ["nodes/0/node.lock", "node.lock"])
 async def test_an_engine_that_a_person_has_started_is_found_left_alone_and_ended(lock: str) -> None:
-    """Also if `pid.json` of our own start is still there. No other process of the person's session may end."""
+    """A stale `pid.json` must not hide the engine, and other processes in the operator's session must survive."""
     async with host_with() as host:
         await host.driver.start(host.node)
         await host.driver.stop(host.node, timeout_s=10)
@@ -245,7 +251,7 @@ async def test_an_engine_whose_process_is_invisible_counts_as_unknown() -> None:
         lock = host.root / "data" / "node.lock"
         with lock.open("w") as held:
             give_to_engine(host, lock)
-            # A lock of an open file has no owner, like one of a process in another container.
+            # An open file description lock has no owner PID, like a lock held from another container.
             fcntl.fcntl(held, fcntl.F_OFD_SETLK, struct.pack("@hhqqi4x", fcntl.F_WRLCK, os.SEEK_SET, 0, 0, 0))
             with pytest.raises(DriverError, match="that Shardlift cannot see"):
                 await host.driver.process(host.node)
@@ -354,7 +360,7 @@ def test_the_signal_mask_and_handlers_of_the_starter_do_not_reach_the_engine() -
 
 async def test_a_request_can_leave_a_download_behind() -> None:
     async with host_with() as host:
-        with host.store._exclusive(host.target):  # as a download that takes long
+        with host.store._exclusive(host.target):  # simulates a slow download
             preparing = asyncio.create_task(host.driver.prepare(host.target))
             await asyncio.sleep(0)
             preparing.cancel()

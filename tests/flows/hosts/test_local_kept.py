@@ -1,4 +1,4 @@
-"""A local node keeps its old engine, configuration and data, and returns to them."""
+"""Tests for saving and restoring a local node's engine, configuration and data."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ async def test_a_local_node_returns_to_what_it_has_kept() -> None:
 
         await driver.return_to_kept(node, key=KEY, attempt="rollback-1")
         assert await driver.data_untouched(node, key=KEY)
-        # A return that breaks off remembers whether the data was untouched before it.
+        # An interrupted rollback remembers whether the data was unmodified before it started.
         ended = next(host.root.rglob("returned"))
         ended.with_name("returned.new").mkdir()
         with pytest.raises(DriverError, match="cannot finish the rollback"):

@@ -1,4 +1,7 @@
-"""A node's files during an upgrade: kept, translated, and handed over. long/trials has a crash at each point."""
+"""Tests for how a local node's files are backed up, translated and handed over during an upgrade.
+
+Crashes at each point are covered in `long/trials`.
+"""
 
 from __future__ import annotations
 
@@ -63,7 +66,7 @@ async def test_restore_keeps_peoples_changes_and_takes_all_other_files_from_the_
 
 
 async def test_nodes_share_a_folder_for_snapshots(host: FakeHost) -> None:
-    """A node of an older release gets one with its next configuration. One that the operator chose stays."""
+    """A node from an older release gets `path.repo` with its next configuration. An operator's value is kept."""
     await host.create()
     yml = host.root / "config" / "opensearch.yml"
     folder = await host.driver.snapshot_folder(host.node)
@@ -99,14 +102,14 @@ async def test_a_backup_is_made_once_per_key_and_a_damaged_one_is_never_used(hos
 
 
 async def test_restore_keeps_changes_that_people_made_after_the_backup(host: FakeHost) -> None:
-    """People start a half-upgraded node, or repair what stopped the upgrade."""
+    """An operator may start a partially upgraded node, or edit its files to fix a failed upgrade."""
     await host.create()
     install(host.store.engine_path("img-a"), name="tiny", version="2.19.4")
     first = await host.driver.backup(host.node, key=KEY)
     await host.driver.switch(host.node, host.target, key=KEY, fresh_data=False)
     await edit(host)
     second = await host.driver.backup(host.node, key=KEY)
-    assert (first.files[1:], second.files[1:]) == (  # after our own marker
+    assert (first.files[1:], second.files[1:]) == (  # skip Shardlift's marker file
         ("jvm.options", "log4j2.properties", "opensearch.yml"),
         ("jvm.options", "jvm.options.d/own.options", "log4j2.properties", "opensearch.keystore", "opensearch.yml"),
     )
@@ -154,7 +157,7 @@ async def test_settings_that_are_not_utf8_are_an_error_before_the_node_stops(hos
 
 
 async def test_links_in_a_configuration_come_back_as_links(host: FakeHost) -> None:
-    """An operator's certificates may be elsewhere, and not even readable for Shardlift."""
+    """An operator's certificates may be stored elsewhere, where Shardlift cannot even read them."""
     await host.create()
     config = host.root / "config"
     (config / "certs").symlink_to("/etc/ssl/search")
@@ -236,7 +239,7 @@ async def test_a_data_folder_is_handed_over_once(host: FakeHost) -> None:
 
 
 async def test_data_of_a_start_between_switch_and_hand_over_is_kept(host: FakeHost) -> None:
-    """Someone started the node between `switch` and `hand_over`. We delete none of its data before `discard`."""
+    """The node is started between `switch` and `hand_over`. None of its data may be deleted before `discard`."""
     spare = replace(host.node, name="spare")
     await host.create()
     await host.driver.create(spare, host.target, seeds=(host.node,), heap_mib=256)
@@ -255,7 +258,7 @@ async def test_data_of_a_start_between_switch_and_hand_over_is_kept(host: FakeHo
 
 @pytest.mark.parametrize("done", ["emptied", "renamed"])
 async def test_a_hand_over_continues_after_a_crash(host: FakeHost, done: str) -> None:
-    """We kill the process after each rename. The folders that exist say what is left to do."""
+    """Simulate a crash after each rename. The existing directories show which work remains."""
     spare = replace(host.node, name="spare")
     await host.create()
     await host.driver.create(spare, host.target, seeds=(host.node,), heap_mib=256)
@@ -272,7 +275,7 @@ async def test_a_hand_over_continues_after_a_crash(host: FakeHost, done: str) ->
 
 @pytest.mark.parametrize("point", ["backed up", "between the renames", "restored"])
 async def test_the_upgrade_of_an_earlier_release_continues(host: FakeHost, point: str) -> None:
-    """That release kept another kind of backup, and exchanged the whole configuration folder by two renames."""
+    """The earlier release used a different backup format, and swapped the config directory with two renames."""
     await host.create()
     await edit(host)
     config, backup = host.root / "config", host.root / "backups" / KEY
@@ -312,7 +315,7 @@ async def test_another_engine_gets_the_settings_and_nothing_that_only_the_old_on
 
 
 async def test_a_rejected_canary_gets_its_old_files_and_an_empty_disk(host: FakeHost) -> None:
-    """Files that no upgrade changes stay as people have left them, such as a renewed certificate."""
+    """Files that the upgrade did not change, such as a renewed certificate, keep the operator's edits."""
     await host.create()
     await edit(host)
     config, driver = host.root / "config", host.driver

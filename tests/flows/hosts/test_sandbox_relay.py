@@ -1,4 +1,4 @@
-"""The host agent relays requests to the sandbox. Answers can be larger than what Shardlift reads of one command."""
+"""Tests for relaying requests to the sandbox, whose responses can exceed the output limit of one command."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ _SCRIPT = Path(systemd.__file__).parent / "shell" / "ask.sh"
 
 @dataclass
 class Agent:
-    """Runs the relay of the real script on this machine."""
+    """A fake agent that runs the real relay script on the local machine."""
 
     port: int
     host = SimpleNamespace(name="h1")
@@ -37,7 +37,7 @@ class Agent:
 
 
 async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    """The path says how many letters the answer has."""
+    """Respond with a JSON string whose length is given by the request path."""
     letters = (await reader.readuntil(b"\r\n\r\n")).split()[1][1:]
     body = json.dumps("x" * int(letters) if letters.isdigit() else "alive").encode()
     writer.write(b"HTTP/1.1 200 OK\r\ncontent-length: %d\r\n\r\n%s" % (len(body), body))

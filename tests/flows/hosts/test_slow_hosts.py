@@ -1,4 +1,4 @@
-"""Hosts that take as long as the test says, behind a real server: CSS clients get their answer, and others go on."""
+"""Tests that slow hosts delay neither CSS API responses nor other clusters, using a real server."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from tests.support.api.served import served_here
 
 @dataclass
 class Slow:
-    """The hosts of `world.cluster` are inspected only once `release` is set."""
+    """A test setup in which inspecting the hosts of `world.cluster` blocks until `release` is set."""
 
     world: World
     asked: asyncio.Event = field(default_factory=asyncio.Event)
@@ -84,7 +84,7 @@ async def test_a_css_client_that_hangs_up_starts_no_upgrade(slow: Slow) -> None:
         await slow.asked.wait()
         asking.cancel()
         await asyncio.wait({asking})
-        async with httpx.AsyncClient() as client:  # its answer shows that the server has seen the other one leave
+        async with httpx.AsyncClient() as client:  # a response shows that the server has noticed the disconnect
             await client.get(url)
         slow.release.set()
         await slow.tidied.wait()

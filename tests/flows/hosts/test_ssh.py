@@ -1,4 +1,4 @@
-"""Commands over SSH, with a real SSH server in this process: every loss and refusal has one meaning and one remedy."""
+"""Tests for running commands over SSH and reporting each kind of failure, using an in-process SSH server."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ TIME_S = 60.0
 
 
 class Site:
-    """The machines h1 and bastion, and the SSH files of the user that reaches them."""
+    """Two SSH servers, h1 and bastion, and the client's SSH configuration and keys."""
 
     def __init__(self, folder: Path) -> None:
         self.config, self.known, self.key = folder / "config", folder / "known_hosts", folder / "id_ed25519"
@@ -103,7 +103,7 @@ async def test_a_command_has_its_code_its_output_and_its_input(site: Site) -> No
 
 @pytest.mark.parametrize("greeting", [b"Authorized use only: ask ops\n", b"\x1b[H\x1b[2J"])
 async def test_what_a_login_shell_prints_is_no_output_of_the_command(site: Site, greeting: bytes) -> None:
-    """It would become the first line of each file that Shardlift reads."""
+    """The banner would otherwise become the first line of every file that Shardlift reads."""
     site.h1.greeting = greeting
     assert (await site.host().run(["echo", "node.name: h1"], timeout_s=TIME_S)).stdout == b"node.name: h1\n"
     assert (await site.host().as_root(["cat"], stdin=b"\xff\0", timeout_s=TIME_S)).stdout == b"\xff\0"
@@ -162,7 +162,7 @@ async def test_unknown_and_changed_host_keys_have_different_remedies(site: Site)
     fingerprint = site.host_key.get_fingerprint()
     assert f"the host key of h1 is unknown: ssh-ed25519 {fingerprint}" in unknown.message
     assert f"`ssh -F {site.config} h1`" in str(unknown.remedy)
-    for other in ("ssh-ed25519", "ecdsa-sha2-nistp256", "ssh-rsa"):  # a new installation may have another type first
+    for other in ("ssh-ed25519", "ecdsa-sha2-nistp256", "ssh-rsa"):  # a reinstalled host may use another key type
         site.trust(asyncssh.generate_private_key(other))
         changed = await refusal(site.host())
         assert "the host key of h1 has changed" in changed.message
@@ -194,7 +194,7 @@ async def test_if_ssh_records_no_keys_the_remedy_is_another_one(
 async def test_the_configuration_of_the_machine_comes_after_the_user_s_own(
     site: Site, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Companies keep known hosts and jump hosts there."""
+    """Companies often define known hosts and jump hosts in the system-wide SSH configuration."""
     monkeypatch.setenv("HOME", str(tmp_path))
     (tmp_path / ".ssh").mkdir()
     (tmp_path / ".ssh" / "config").write_text("User other\n")
@@ -240,7 +240,7 @@ async def test_an_unusable_configuration_is_explained(site: Site) -> None:
 
 @asynccontextmanager
 async def agent_with(folder: Path, monkeypatch: pytest.MonkeyPatch, key: Path) -> AsyncIterator[None]:
-    """An SSH agent that has this key, whose passphrase is `open sesame` if it has one."""
+    """Run an SSH agent with the given key loaded. If the key has a passphrase, it must be `open sesame`."""
     answer, socket = folder / "answer", folder / "agent"
     answer.write_text("#!/bin/sh\necho open sesame\n")
     answer.chmod(0o755)
@@ -262,7 +262,7 @@ async def test_a_key_with_a_passphrase_needs_the_agent(
     needs.ssh()
     site.key.unlink()
     make = ["ssh-keygen", "-q", "-t", "ed25519", "-N", "open sesame", "-f", site.key]
-    subprocess.run(make, check=True, timeout=TIME_S)  # noqa: ASYNC221  (it asks nobody in this loop)
+    subprocess.run(make, check=True, timeout=TIME_S)  # noqa: ASYNC221  (does not depend on this event loop)
     locked = await refusal(site.host())
     assert locked.message == "h1 rejected the SSH login of ops"
     assert f"`ssh-add {site.key}`" in str(locked.remedy)
@@ -277,7 +277,7 @@ async def test_a_key_with_a_passphrase_needs_the_agent(
 async def test_the_named_key_comes_before_those_of_the_agent(
     site: Site, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A server ends the login after six wrong keys."""
+    """An SSH server disconnects after six rejected keys."""
     needs.ssh()
     other = tmp_path / "other"
     subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", other], check=True, timeout=TIME_S)  # noqa: ASYNC221
@@ -306,7 +306,7 @@ async def test_sudo_with_a_password_keeps_it_out_of_the_commands_input(site: Sit
 
 
 async def test_sudo_that_no_longer_asks_gets_no_password(site: Site) -> None:
-    """An administrator may allow the command without a password between our two attempts."""
+    """An administrator may allow the command without a password between Shardlift's two attempts."""
     site.h1.sudoers("changed")
     with pytest.raises(HostUnreachableError):
         await site.host(password=PASSWORD).as_root(["tee", "file"], stdin=b"data", timeout_s=1)
@@ -315,7 +315,7 @@ async def test_sudo_that_no_longer_asks_gets_no_password(site: Site) -> None:
 
 
 async def test_a_wrong_sudo_password_is_tried_once(site: Site) -> None:
-    """More attempts, or those on further hosts, could lock the account."""
+    """Further attempts, on this host or on others, could lock the account."""
     site.h1.sudoers("password")
     hosts = site.hosts(password="wrong")
     for name in ("h1", "h2", "h1"):
@@ -368,7 +368,7 @@ async def test_the_log_has_each_command_and_no_secret(site: Site) -> None:
 
 
 class Hasty(Machine):
-    """Its commands end at once, before they have read anything."""
+    """An SSH server whose commands exit immediately, without reading their input."""
 
     async def _run(self, process: asyncssh.SSHServerProcess[bytes]) -> None:
         process.exit(0)

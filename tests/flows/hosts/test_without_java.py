@@ -1,4 +1,4 @@
-"""On a machine without a suitable Java, a new cluster fails before the download, and the error names a command."""
+"""Tests that cluster creation fails before the download, with a remedy, if no suitable Java is installed."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.support.web_receiver import receiving
 
 @pytest.fixture
 def settings(fast_home: Path) -> Iterator[Settings]:
-    """Return a home whose image needs a Java that no machine has. Its download would fail."""
+    """Yield settings with an image that requires a nonexistent Java version, and whose download would fail."""
     made = load_settings(home=fast_home)
     catalogue = Catalogue(made.images_path)
     known = catalogue.find("opensearch:2.19.4")

@@ -1,4 +1,4 @@
-"""Programs that remove nodes from a load balancer, and return them."""
+"""Tests for command hooks, which remove nodes from a load balancer and add them back."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ async def test_a_program_that_hangs_ends_with_all_its_children(fast_home: Path) 
 
 
 def alive(pids: list[int]) -> list[int]:
-    """Those that have not ended within ten seconds."""
+    """Wait up to ten seconds for the processes to exit, and return the PIDs of those still running."""
     there = [psutil.Process(pid) for pid in pids if psutil.pid_exists(pid)]
     left = psutil.wait_procs(there, timeout=10)[1]
     return [process.pid for process in left if process.status() != psutil.STATUS_ZOMBIE]

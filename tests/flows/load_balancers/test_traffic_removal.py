@@ -1,4 +1,4 @@
-"""The load balancer sends no clients to a node from before its stop until after its return."""
+"""Tests that a node is removed from the load balancer before it stops and added back after it rejoins."""
 
 from __future__ import annotations
 
@@ -27,13 +27,13 @@ async def lab(fast_home: Path) -> AsyncIterator[Lab]:
 
 
 async def restart(lab: Lab, nodes: int = 1) -> Task:
-    """Begin to restart the first node, or all three."""
+    """Submit a restart of the first node, or of all three nodes."""
     which = ("role", "all") if nodes == 3 else ("node", lab.cluster.nodes[0].id)
     return await lab.service.move(RestartRequest(lab.cluster.id, *which))
 
 
 async def stable(lab: Lab) -> None:
-    """Drive the cluster until it has no more work."""
+    """Run the cluster's pending work until none is left."""
     for _ in range(20):
         if not await lab.service.leases.claimable():
             return
@@ -71,7 +71,7 @@ async def test_a_node_that_someone_else_removed_stays_removed(lab: Lab) -> None:
 
 
 async def test_a_crash_leaves_no_node_removed(lab: Lab) -> None:
-    """The process crashes again and again, at each call of the load balancer and between the stop and the return."""
+    """The process crashes at each load balancer call, and between the node's stop and its rejoin."""
     task = await restart(lab)
     met: list[str] = []
 
@@ -151,7 +151,7 @@ async def test_a_hook_may_fail_twice(lab: Lab) -> None:
 
 
 async def test_shardlift_removes_the_node_again_if_the_load_balancer_restarted(lab: Lab) -> None:
-    """After the restart, HAProxy sends clients to the node again."""
+    """After a restart, HAProxy sends traffic to the node again."""
     task = await restart(lab)
     await lab.crash_at("journaled", task.total[0], 4)
     lab.world.without_clients.clear()

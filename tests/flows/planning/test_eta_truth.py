@@ -1,4 +1,4 @@
-"""The ETA is close to the truth on simulated clusters."""
+"""Tests that the ETA is close to the actual duration on simulated clusters."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ async def test_the_eta_of_surge_is_wrong_by_at_most_a_fifth(lab: Lab) -> None:
 
 @pytest.mark.lab(nodes=7, indices=6)
 async def test_the_truth_is_in_the_range_for_five_of_six_nodes(lab: Lab) -> None:
-    """Shardlift evacuates seven nodes. The test reads the ETA after each of them."""
+    """Evacuate seven nodes, and check the ETA after each one but the last."""
     await lab.submit()
     done = await lab.drive()
     assert done.status is TaskStatus.SUCCESS
@@ -51,7 +51,7 @@ async def test_the_truth_is_in_the_range_for_five_of_six_nodes(lab: Lab) -> None
     ],
 )
 async def test_the_eta_is_as_good_for_many_small_copies_as_for_few_large_ones(lab: Lab, copy_mib: float) -> None:
-    """Most of the remaining time is the final balancing, which moves two copies at a time."""
+    """Most of the remaining time is spent on the final rebalancing, which moves two copies at a time."""
     for index in lab.world.indices.values():
         index.copy_bytes = int(copy_mib * MIB)
     await lab.submit()
@@ -61,9 +61,9 @@ async def test_the_eta_is_as_good_for_many_small_copies_as_for_few_large_ones(la
 
 @pytest.mark.lab(nodes=6, indices=6, shards=6)
 async def test_the_eta_has_the_moves_after_a_change_of_zones(lab: Lab) -> None:
-    """Six nodes of one zone spread over three zones. The final balancing takes longer than any evacuation.
+    """Spread six nodes from one zone across three zones.
 
-    Evacuations are four times as fast.
+    The final rebalancing takes longer than any evacuation, because evacuations are four times as fast.
     """
     for index in lab.world.indices.values():
         index.copy_bytes = 500 * MIB
@@ -82,7 +82,7 @@ async def test_the_eta_has_the_moves_after_a_change_of_zones(lab: Lab) -> None:
 
 
 async def test_earlier_writes_delay_only_the_first_node(lab: Lab) -> None:
-    """It waits until the engine has renewed its retention leases."""
+    """The first node waits until the engine has renewed its retention leases."""
     hold = SubStep.ALLOCATION_HOLD
     lab.world.persistent["indices.recovery.max_bytes_per_sec"] = "2mb"
     lab.load_at_once("index-0")

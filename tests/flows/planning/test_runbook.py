@@ -1,4 +1,4 @@
-"""The runbook has the same requests, in the same order, that Shardlift itself sends during an upgrade."""
+"""Tests that the runbook lists the same requests, in the same order, as Shardlift sends during an upgrade."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ VIRTUAL_TIME = True
 
 
 def requests(actions: tuple[Action, ...]) -> list[tuple[str, str]]:
-    """Return settings, paused jobs, voting exclusions, flushes, and the work on hosts."""
+    """Return the runbook's setting changes, upgrade mode changes, voting exclusions, flushes and host work."""
     found = []
     for action in actions:
         method, _, path = action.command.partition(" ")

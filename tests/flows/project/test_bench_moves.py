@@ -1,4 +1,4 @@
-"""`make bench-moves` on a small simulated cluster."""
+"""Tests for the shard movement benchmark on a small simulated cluster."""
 
 from __future__ import annotations
 
@@ -21,12 +21,12 @@ def test_a_drain_is_within_its_aim_where_the_plain_script_gets_stuck() -> None:
     row = ours.row("drain", 5)
     assert 1 <= row["bytes / D"] <= row["aim"]
     assert ours.eta_error < 0.5
-    # With rebalancing on, replicas of primaries that have gone to upgraded nodes can go nowhere.
+    # With rebalancing enabled, primaries move to upgraded nodes, and their replicas then cannot be allocated.
     assert plain.ended.startswith("STUCK"), plain
 
 
 def test_the_limit_has_the_boots_of_each_batch_and_of_spare_nodes() -> None:
-    """Each of four nodes boots for a minute."""
+    """Each of the four nodes takes a minute to boot."""
     task = task_after(4 * ORDERS)
     assert moves._boots_s(task) == 240
     pairs = tuple(tuple(node for batch in task.plan.batches[at : at + 2] for node in batch) for at in (0, 2))

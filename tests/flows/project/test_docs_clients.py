@@ -1,4 +1,4 @@
-"""The examples in docs/css.md run without changes."""
+"""Tests that the examples in docs/css.md run unmodified."""
 
 from __future__ import annotations
 

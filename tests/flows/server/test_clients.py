@@ -1,7 +1,7 @@
-"""Each unmodified client takes a snapshot, upgrades, retries, aborts, and moves nodes. One good flow for each client.
+"""End-to-end tests of snapshots, upgrades, retries, aborts and node moves with each unmodified client.
 
-The errors are in test_css_api.py, test_css_moves.py and test_css_snapshots.py, which need no server. The provider of
-Terraform needs a plug-in that not every test run has, so we send its calls, in its order and with its signatures.
+Error cases are in test_css_api.py, test_css_moves.py and test_css_snapshots.py, which need no server. The Terraform
+provider is a plugin that is not always available, so these tests send its calls with the same order and signatures.
 """
 
 from __future__ import annotations
@@ -69,11 +69,11 @@ def server() -> Iterator[RunningServer]:
         yield made
 
 
-# the SDK
+# Huawei Cloud SDK
 
 
 def has_request_id(response: Response, **_: object) -> None:
-    """Assert that every answer has an id, also an error."""
+    """Assert that the response has a request ID, even if it is an error."""
     assert re.fullmatch("[0-9a-f]{32}", response.headers["X-Request-Id"])
 
 
@@ -91,7 +91,7 @@ def css(server: RunningServer) -> CssClient:
 
 
 def raw(answer: Any) -> dict[str, Any]:
-    """Return the body as the server sent it."""
+    """Return the JSON body exactly as the server sent it."""
     return json.loads(answer.raw_content)
 
 
@@ -109,7 +109,7 @@ def shown(css: CssClient, cluster: Cluster) -> dict[str, Any]:
 
 
 def upgrade(css: CssClient, cluster: Cluster) -> dict[str, Any]:
-    """Begin an upgrade, and return its task."""
+    """Start an upgrade and return its task."""
     body = UpgradingTheKernelBody(NEW.id, "cross", indices_backup_check=True, agency="css_agency")
     accepted(css.upgrade_core(UpgradeCoreRequest(cluster.id, "all", body)))
     task = details(css, cluster)[0]
@@ -118,7 +118,7 @@ def upgrade(css: CssClient, cluster: Cluster) -> dict[str, Any]:
 
 
 def snapshot(css: CssClient, cluster: Cluster) -> dict[str, Any]:
-    """Take a snapshot of everything, and wait for its end."""
+    """Take a snapshot of all indices and wait for it to complete."""
     made = css.create_snapshot(CreateSnapshotRequest(cluster.id, CreateSnapshotReq("before-upgrade")))
     assert (made.status_code, made.backup.name) == (201, "before-upgrade")
     read = lambda: raw(css.list_snapshots(ListSnapshotsRequest(cluster.id)))["backups"][0]  # noqa: E731
@@ -153,7 +153,7 @@ def test_the_sdk_upgrades_from_the_images_through_a_failure_to_success(server: R
 
     node.starts = True
     with server.held("host.start", first):
-        for _ in range(2):  # the SDK repeats a request without an answer
+        for _ in range(2):  # the SDK repeats a request if it gets no response
             accepted(css.retry_upgrade_task(RetryUpgradeTaskRequest(cluster.id, failed["id"])))
         step = lambda task: task["currentNodeDetail"][10]["status"]  # noqa: E731
         again = until(lambda: details(css, cluster)[0], lambda task: step(task) == "RUNNING")
@@ -166,7 +166,7 @@ def test_the_sdk_upgrades_from_the_images_through_a_failure_to_success(server: R
         assert by_name == {first: "303", second: "200", third: "200"}
 
     done = followed(server, css, cluster)
-    # Right after SUCCESS, Terraform needs an idle cluster.
+    # Terraform expects the cluster to be idle immediately after SUCCESS.
     after = shown(css, cluster)
     assert (done["status"], done["completedNodes"].split(",")) == ("SUCCESS", names)
     assert (done["currentNodeName"], done["currentBatchNodes"], done["executeTimes"]) == ("", "", "2")
@@ -181,7 +181,7 @@ def test_the_sdk_upgrades_from_the_images_through_a_failure_to_success(server: R
 
 
 def followed(server: RunningServer, css: CssClient, cluster: Cluster) -> dict[str, Any]:
-    """Poll after each change until the task ends, and return it. No answer may go back behind an earlier one."""
+    """Poll after each change until the task ends, and return it. Assert that progress never goes backward."""
     completed: list[str] = []
     begun: dict[tuple[str, int], str] = {}
     revision = 0
@@ -247,7 +247,7 @@ def test_the_sdk_aborts_moves_replaces_and_restarts(server: RunningServer, css: 
 
 
 def begins(ask: Any) -> bool:
-    """Begin a task. Return False if the engine still moves shards after an abort."""
+    """Start a task. Return False if the engine is still moving shards after an abort."""
     try:
         accepted(ask())
     except ClientRequestException as error:
@@ -276,7 +276,7 @@ def test_the_sdk_sets_the_policy_of_automatic_snapshots(server: RunningServer, c
     assert policy()["enable"] == "false"
 
 
-# otcextensions, with a given token and endpoint
+# otcextensions, with an explicit token and endpoint
 
 
 def test_otcextensions_upgrades_with_a_retry_aborts_replaces_and_restarts(server: RunningServer) -> None:
@@ -330,7 +330,7 @@ def test_otcextensions_upgrades_with_a_retry_aborts_replaces_and_restarts(server
     assert kinds == [(TaskKind.REBOOTING, False), (TaskKind.REPLACING, True)]
 
 
-# Terraform's provider
+# Terraform provider
 
 UPGRADE, MOVE = "/inst-type/all/image/upgrade", "/inst-type/ess/azmigrate"
 ASKED = {"agency": "css_agency", "cluster_load_check": False, "indices_backup_check": True}
@@ -358,7 +358,7 @@ def test_terraform_upgrades_and_changes_zones(server: RunningServer, terraform: 
     (move,) = terraform.details(cluster, query)
     assert move["status"] == "RUNNING"
     server.end(cluster)
-    # The second plan reads the same state, although another task came later.
+    # A second `terraform plan` reads the same state, even though another task has run since.
     assert terraform.images(cluster) == []
     assert terraform.task(cluster, task["id"])["status"] == "SUCCESS"
     assert terraform.task(cluster, move["id"], query)["status"] == "FAILED"
@@ -373,7 +373,7 @@ def test_terraform_retries_aborts_replaces_and_restarts(server: RunningServer, t
     assert terraform.wait(cluster, task["id"]) == "FAILED"
     node.starts = True
     with server.held("host.start", node.name):
-        # A retry without a body, and then the abort of a running task after the provider's time limit.
+        # Retry without a body, then abort the running task, as the provider does after its timeout.
         assert terraform.call("PUT", terraform.cluster_path(cluster, f"/upgrade/{task['id']}/retry")).status_code == 200
         assert terraform.task(cluster, task["id"])["executeTimes"] == "2"
         for _ in range(2):
@@ -395,7 +395,7 @@ def test_terraform_retries_aborts_replaces_and_restarts(server: RunningServer, t
 
 
 def test_terraform_imports_a_cluster_and_sets_its_backup_strategy(server: RunningServer, terraform: Terraform) -> None:
-    """The calls of `huaweicloud_css_cluster` for an import, a refresh and a change of `backup_strategy`."""
+    """Send the calls that `huaweicloud_css_cluster` makes to import, refresh and change `backup_strategy`."""
     cluster = server.add()
     assert terraform.refresh(cluster)["enable"] == "false"
     base = f"GET /clusters/{cluster.id}"

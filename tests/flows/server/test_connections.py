@@ -1,4 +1,4 @@
-"""Clients that send nothing, too little or too slowly do not stop the server."""
+"""Tests that idle, incomplete and slow client connections cannot block the server."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ HALF = GET[:-2]
 
 
 def connect(url: str, sent: bytes = b"", source: str = "127.0.0.1") -> socket.socket:
-    """Connect from this address, send this, and then nothing more."""
+    """Open a connection from the `source` address, send the given bytes, and leave it open."""
     parts = urlsplit(url)
     assert parts.port is not None
     connection = socket.create_connection((str(parts.hostname), parts.port), PATIENCE_S, source_address=(source, 0))
@@ -48,7 +48,7 @@ def connect(url: str, sent: bytes = b"", source: str = "127.0.0.1") -> socket.so
 
 
 def is_closed(connection: socket.socket) -> bool:
-    """Wait for the server. Return whether it closes the connection without an answer."""
+    """Wait for the server, and return whether it closed the connection without responding."""
     try:
         return connection.recv(1 << 16) == b""
     except ConnectionError:
@@ -56,7 +56,7 @@ def is_closed(connection: socket.socket) -> bool:
 
 
 class Pages:
-    """An app with three pages: one answers at once, one waits for `released`, and one never ends."""
+    """An app with three routes: one responds immediately, one waits for `released`, and one streams forever."""
 
     def __init__(self) -> None:
         self.app = FastAPI()
@@ -80,7 +80,7 @@ class Pages:
             try:
                 while True:
                     yield b"x" * (1 << 20)
-                    await asyncio.sleep(0)  # without a client, only this gives the loop to others
+                    await asyncio.sleep(0)  # once the client is gone, nothing else yields to the event loop
             finally:
                 self.endless_ended.set()
 
@@ -95,7 +95,7 @@ def pages() -> Iterator[Pages]:
 
 
 async def test_idle_connections_stop_neither_the_api_nor_an_upgrade(fast_home: Path) -> None:
-    """The server may open 64 files, and has 200 connections. Half of them have sent half a header."""
+    """Open 200 connections to a server that is limited to 64 open files. Half of them send incomplete headers."""
     async with opened(fast_home) as service:
         known = await service.create_project("books")
         cluster = await created(service, simulation=Simulation(data_bytes=2**30, speed=200))
@@ -117,7 +117,7 @@ async def test_idle_connections_stop_neither_the_api_nor_an_upgrade(fast_home: P
 def test_the_wait_for_a_request_has_a_limit(pages: Pages, before: bytes, sent: bytes) -> None:
     with served(pages.app, request_timeout_s=QUICK_S) as url, closing(connect(url, before)) as connection:
         answer = b""
-        while before and not answer.endswith(b'"here"'):  # it may come in two parts
+        while before and not answer.endswith(b'"here"'):  # the response may arrive in two parts
             part = connection.recv(1 << 16)
             assert part, answer
             answer += part
@@ -150,7 +150,7 @@ def test_the_wait_for_a_tls_handshake_has_a_limit(pages: Pages, tmp_path: Path, 
 
 @pytest.mark.parametrize("secure", [False, True], ids=["plain", "tls"])
 def test_a_flood_of_connections_leaves_nothing_behind(pages: Pages, tmp_path: Path, secure: bool) -> None:
-    """Each connection makes room for the next one. `served` fails if the server cannot end."""
+    """Each new connection evicts an older one. `served` fails if the server cannot shut down."""
     authority = Authority(tmp_path)
     files = authority.issue()
     tls = {"tls_cert_file": str(files.cert), "tls_key_file": str(files.key)} if secure else {}
@@ -178,7 +178,7 @@ def test_the_server_disconnects_a_client_that_does_not_read(pages: Pages) -> Non
     ids=["URL", "headers"],
 )
 def test_the_server_refuses_a_long_head(pages: Pages, fits: bytes, does_not: bytes) -> None:
-    """The check of its signature would block the server."""
+    """Verifying the signature of an oversized request would block the server."""
     with served(pages.app) as url:
         for head, status in ((fits, 200), (does_not, 400)):
             with closing(connect(url, head)) as connection:
@@ -186,7 +186,7 @@ def test_the_server_refuses_a_long_head(pages: Pages, fits: bytes, does_not: byt
 
 
 def test_few_requests_can_wait_behind_another_on_one_connection(pages: Pages) -> None:
-    """Each takes memory, and they need no key. Without a limit, one connection could fill the memory of the server."""
+    """Pipelined requests need no credentials, so without a limit one connection could exhaust the server's memory."""
     slow = GET.replace(b"/ ", b"/slow ", 1)
     with served(pages.app) as url, closing(connect(url, slow + GET * 1000)) as connection:
         assert connection.recv(1 << 16).startswith(b"HTTP/1.1 400")
@@ -201,7 +201,7 @@ def test_a_connection_sends_each_part_of_an_answer_at_once() -> None:
 
 
 def test_a_client_may_pause_between_two_requests_on_one_connection(pages: Pages) -> None:
-    """uvicorn alone closes an idle connection after 5 seconds. Of clients that poll every 5 seconds, many then fail."""
+    """By default, uvicorn closes idle connections after 5 seconds, which breaks clients that poll at that interval."""
     with served(pages.app) as url, closing(connect(url, GET)) as connection:
         response = HTTPResponse(connection)
         response.begin()
@@ -242,7 +242,7 @@ def test_the_oldest_idle_connection_makes_room(pages: Pages) -> None:
         idle = [client() for _ in range(5)]
         assert client(GET).recv(1 << 16).startswith(b"HTTP/1.1 200"), "half of eight are open, and one of them idle"
         assert all(is_closed(one) for one in idle)
-        # There is room for four connections of other addresses.
+        # There is room for four connections from other addresses.
         others = [client(source="127.0.0.2") for _ in range(4)]
         assert client(GET, "127.0.0.3").recv(1 << 16).startswith(b"HTTP/1.1 200")
         assert is_closed(others[0])

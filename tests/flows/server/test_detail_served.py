@@ -1,4 +1,4 @@
-"""Polls of UpgradeDetail over real connections, several at a time."""
+"""Tests for concurrent polling of UpgradeDetail over real connections."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ async def one_answer(reader: asyncio.StreamReader) -> tuple[int, dict[str, str],
 
 
 async def test_pipelined_polls_are_answered_in_their_order(fast_home: Path) -> None:
-    """As many at once as the server lets a connection have: one in work, and 32 behind it."""
+    """Send as many requests as one connection allows: one in progress and 32 queued."""
     async with polled(fast_home, refused_rate_per_s=0) as made, served_here(made.app) as base:
         url = base + urlsplit(made.url).path
         place = urlsplit(base)

@@ -1,4 +1,4 @@
-"""Clients follow tasks and clusters with server-sent events."""
+"""Tests for the server-sent event streams of tasks and clusters."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ async def api(fast_home: Path) -> AsyncIterator[StreamingApi]:
 def states(
     events: list[tuple[str, str, dict[str, Any]]], known: Mapping[tuple[str, int], str]
 ) -> dict[tuple[str, int], str]:
-    """Return the states that a client knows after these events, by (node, order)."""
+    """Return the sub-step statuses that a client has after these events, keyed by (node, order)."""
     return dict(known) | {(data["node"], data["order"]): data["status"] for name, _, data in events if name == "step"}
 
 
@@ -36,7 +36,7 @@ def truth(task: Task) -> dict[tuple[str, int], str]:
 
 
 async def test_clients_follow_a_task_from_its_beginning_to_its_end(api: StreamingApi) -> None:
-    """One reads all the time, one reads nothing until the end, one never reads, and one loses its connection."""
+    """One client reads continuously, one reads only at the end, one never reads, and one is disconnected."""
     task = await api.lab.submit()
     path = f"/api/v1/tasks/{task.id}/events"
     client, slow, silent, cut = (api.client(path, takes=takes) for takes in (True, False, False, True))
@@ -69,7 +69,7 @@ async def test_clients_follow_a_task_from_its_beginning_to_its_end(api: Streamin
     assert client.events[-2][2]["eta_s"] == 0
     assert "steps" not in client.events[-2][2]
 
-    # A client that connects again gets exactly the new events.
+    # A client that reconnects receives only the events that it missed.
     first = next(at for at, one in enumerate(seen) if one[1])
     for known in (seen[: first + 1], seen):
         last = next(one[1] for one in reversed(known) if one[1])

@@ -1,4 +1,4 @@
-"""`shardlift serve` runs once per home, and writes secrets to one file only."""
+"""Tests that `shardlift serve` runs once per state directory and writes secrets to only one file."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A server with TLS takes renewed files, and explains all mistakes in them."""
+"""Tests for serving TLS, reloading renewed certificates, and reporting invalid certificate files."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def authority(tmp_path: Path) -> Authority:
 
 
 def serial(context: ssl.SSLContext, url: str) -> int:
-    """Return the serial number of the server's present certificate."""
+    """Return the serial number of the server's current certificate."""
     with httpx.Client(verify=context) as client, client.stream("GET", f"{url}/docs") as answer:
         assert answer.status_code == 200
         shown = answer.extensions["network_stream"].get_extra_info("ssl_object").getpeercert(True)

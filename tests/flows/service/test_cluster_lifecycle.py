@@ -1,4 +1,4 @@
-"""After a crash, Shardlift completes the creation or deletion of a cluster. A running task prevents a deletion."""
+"""Tests for interrupted cluster creation and deletion, and for conflicts between deletions and tasks."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ NEW = "opensearch:3.4.0"
 
 @asynccontextmanager
 async def opened(home: Path, backend: Any = None) -> AsyncIterator[tuple[Service, str]]:
-    """The service with a short lease, and its project."""
+    """Yield a service that uses a short cluster lease, and its project ID."""
     settings = Settings(home=home, cluster_lease_s=1, cluster_lease_renew_s=0.2)
     copy_database(settings.database_path)
     async with open_service(settings, backend=backend or open_backend(settings)) as service:
@@ -50,7 +50,7 @@ def request(project_id: str, **changes: Any) -> CreateCluster:
 
 @Provisioner.register
 class Deadly:
-    """A backend or driver that forwards every call until the fatal one, and then dies by SIGKILL."""
+    """A proxy for a backend or driver that kills the process with SIGKILL at the nth call of a given method."""
 
     def __init__(self, inner: Any, call: str, number: int) -> None:
         self._inner, self._call, self._left = inner, call, number
@@ -70,7 +70,7 @@ class Deadly:
 
 
 async def killed(home: Path, call: str, number: int) -> None:
-    """Create a cluster in a process that dies right before this call, at the `number`-th time."""
+    """Create a cluster in a child process that is killed just before the nth call of the given method."""
     async with opened(home):
         pass
 
@@ -115,7 +115,7 @@ async def test_delete_removes_a_cluster_whose_creation_was_killed(fast_home, cal
 
 
 class Slow(Deadly):
-    """Waits in the driver's `delete` until it may go on."""
+    """A backend whose driver blocks in `delete` until the test releases it."""
 
     def __init__(self, inner: Any) -> None:
         super().__init__(inner, "", 0)
@@ -134,7 +134,10 @@ class Slow(Deadly):
 
 
 class Broken(Deadly):
-    """Cannot start a node, and can only delete the first one when it is `repaired`. The others take longer."""
+    """A backend that cannot start nodes, and cannot delete the first node until `repaired` is set.
+
+    Deleting the other nodes takes longer than that failure.
+    """
 
     def __init__(self, inner: Any) -> None:
         super().__init__(inner, "", 0)
@@ -159,7 +162,7 @@ class Broken(Deadly):
 
 
 async def test_a_failed_creation_that_cannot_be_undone_can_still_be_deleted(fast_home: Path) -> None:
-    """Without its row, nobody would find what is left: processes, files and a system user."""
+    """The cluster's row must remain so that its leftover processes, files and system user can be found."""
     broken = Broken(open_backend(Settings(home=fast_home)))
     async with opened(fast_home, broken) as (service, project_id):
         with pytest.raises(DriverError, match="does not start"):

@@ -1,4 +1,4 @@
-"""Permissions around an administrator's rollback, and the rehearsal that precedes it."""
+"""Tests for rollback permissions and for the rehearsal that precedes a rollback."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ async def test_the_rollback_of_an_earlier_upgrade_does_not_restrict_finalize(vie
 
 
 class Sandboxes(SimDriver):
-    """Hosts whose rehearsal takes `duration_s` and ends with `result`."""
+    """A simulated driver whose rollback rehearsal takes `duration_s` and then returns or raises `result`."""
 
     inspects = True
     duration_s = 120.0
@@ -83,7 +83,7 @@ async def test_a_failed_rehearsal_blocks_unless_it_is_skipped(views: Views) -> N
     request = asyncio.create_task(views.call("POST", path, json={"confirm": "lab-1"}))
     await asyncio.sleep(5)
     assert len((await views.get("clusters/lab-1/activities"))["activities"]) == len(upgrade.total)
-    with pytest.raises(TimeoutError):  # it waits for the cluster lease
+    with pytest.raises(TimeoutError):  # finalize waits for the cluster lease
         await asyncio.wait_for(views.lab.service.way_back.finalize(upgrade), 10)
     refused = await request
     assert (refused.status_code, "has expired" in refused.text, "--no-rehearse" in refused.text) == (412, True, True)

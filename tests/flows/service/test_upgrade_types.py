@@ -1,4 +1,7 @@
-"""Upgrades to another image of the same version. `tests/unit/service/test_upgrade_types.py` has all pairs of images."""
+"""Tests for upgrading to a different image of the same version.
+
+`tests/unit/service/test_upgrade_types.py` covers all pairs of images.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +21,7 @@ OLD, NEXT = sim_image("2.19.4"), sim_image("2.19.5")
 
 
 def newer(image: Image, number: int = 1) -> Image:
-    """Return a later image of the same version."""
+    """Return a newer image of the same engine version."""
     release = f"{image.version}_1.{number}.0_1217"
     return replace(image, id=f"{image.id}-{number}", display_name=release, priority=image.priority + number)
 
@@ -53,7 +56,7 @@ async def test_the_type_same_ends_with_the_newest_image_of_the_version(lab: Lab)
 
 @pytest.mark.lab(images=IMAGES, runs=PATCHED)
 async def test_the_type_same_never_goes_back_to_an_older_image(lab: Lab) -> None:
-    """Without a type, an operator can go back."""
+    """An operator can still switch to an older image by omitting the upgrade type."""
     request = UpgradeRequest(lab.cluster.id, OLD.id, Strategy.IN_PLACE)
     with pytest.raises(UsageError, match="not newer"):
         await lab.service.upgrade(replace(request, upgrade_type="same"))

@@ -1,4 +1,7 @@
-"""The scenarios of `scenarios.py` on the simulator. tests/long/engines/test_scenarios.py has them on real nodes."""
+"""Simulator runs of the scenarios in `scenarios.py`.
+
+tests/long/engines/test_scenarios.py runs the same scenarios on real nodes.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +22,7 @@ _TARGETS = ("2.19.5", "3.4.0", "3.6.0")
 
 
 class SimulatedOperator:
-    """An operator of a simulated cluster."""
+    """The operator actions that the scenarios need, implemented for a simulated cluster."""
 
     def __init__(self, lab: Lab) -> None:
         self._lab, self._world = lab, lab.world

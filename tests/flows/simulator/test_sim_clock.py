@@ -1,4 +1,4 @@
-"""Simulated time waits for the work on a cluster, even on a busy machine."""
+"""Tests that simulated time does not run ahead of the work on a cluster, even on a busy machine."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _STALL_S = 60.0
 
 
 class Stalls:
-    """Fake clocks of the machine. Between two calls, the process gets no CPU for `each_s` seconds."""
+    """A fake system clock that jumps by `each_s` seconds on every call, as if the process were starved of CPU."""
 
     def __init__(self, each_s: float = 0.0) -> None:
         self.each_s = each_s
@@ -33,14 +33,14 @@ class Stalls:
 
 @pytest.fixture
 def stalls(monkeypatch) -> Stalls:
-    """Clocks without a stall."""
+    """Install a fake system clock that initially does not stall."""
     clocks = Stalls()
     monkeypatch.setattr("shardlift.simulator.clock.time", clocks)
     return clocks
 
 
 async def test_no_limit_expires_while_the_process_gets_no_cpu(fast_home, stalls):
-    """Each call of a clock costs a minute. The cluster runs 600 times as fast, so its limits are far shorter."""
+    """Each clock read loses a minute, far longer than the timeouts of a cluster that runs at 600 times real speed."""
     stalls.each_s = _STALL_S
     settings = Settings(home=fast_home)
     backend = open_backend(settings, in_memory=True)
@@ -75,7 +75,7 @@ def test_during_work_only_sleeping_moves_the_time(stalls):
 
 
 def test_sleeps_end_in_order():
-    """Sleepers wake in the order of the cluster's time, even if the event loop is late for all of them."""
+    """Sleepers wake in simulated time order, even if the event loop misses all of their deadlines."""
     woken: list[tuple[str, float]] = []
 
     async def sleeper(clock: ClusterClock, name: str, seconds: float, times: int) -> None:

@@ -1,4 +1,4 @@
-"""The service creates simulated clusters like real ones. Other processes can continue with them."""
+"""Tests for creating simulated clusters through the service and sharing them between processes."""
 
 from __future__ import annotations
 
@@ -77,7 +77,7 @@ async def test_another_process_sees_the_changes(fast_home):
 
 
 async def test_a_stored_world_is_complete(fast_home):
-    """It may be in the middle of recoveries, elections and boots."""
+    """The state can be saved in the middle of shard recoveries, elections and node starts."""
     async with opened(fast_home) as service:
         cluster = await created(service, simulation=Simulation(data_bytes=2**36, speed=60))
         world = service.backend.simulated.get(cluster.id).world
@@ -142,7 +142,7 @@ async def test_an_impossible_cluster_is_refused(fast_home):
 
 
 async def test_the_life_of_a_simulated_cluster(fast_home):
-    """The process of its upgrade dies, and the next one continues. The simulated time has continued since then."""
+    """The process is killed during the upgrade, and the next one resumes it. Simulated time advances in between."""
     data_bytes = 2**30
     async with opened(fast_home) as service:
         cluster = await created(service, simulation=Simulation(data_bytes=data_bytes, speed=200))

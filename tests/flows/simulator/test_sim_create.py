@@ -1,4 +1,4 @@
-"""A new simulated cluster of any shape turns green, or the service refuses it with one sentence."""
+"""Tests that a new simulated cluster of any topology either turns green or is rejected with a one-line error."""
 
 from __future__ import annotations
 
@@ -27,13 +27,13 @@ counts = st.dictionaries(st.sampled_from(InstanceType), st.integers(1, 12), min_
 
 
 class Maker:
-    """Creates clusters with a service whose home is in memory."""
+    """A synchronous helper that creates clusters through an in-memory service."""
 
     def __init__(self, runner: asyncio.Runner, service: Service, project_id: str) -> None:
         self._runner, self._service, self._project_id = runner, service, project_id
 
     def create(self, image: str, roles: Counts, zones: tuple[str, ...]) -> tuple[Cluster, Observation]:
-        """Create a cluster. Return it with the answers of its nodes."""
+        """Create a cluster, and return it with an observation of its state."""
         return self._runner.run(self._created(image, roles, zones))
 
     async def _created(self, image: str, roles: Counts, zones: tuple[str, ...]) -> tuple[Cluster, Observation]:

@@ -1,4 +1,4 @@
-"""Seeded trials in which the target fails on one node of a rolling upgrade."""
+"""Seeded trials in which the new version fails on one node during a rolling upgrade."""
 
 from __future__ import annotations
 

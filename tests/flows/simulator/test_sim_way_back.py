@@ -1,4 +1,4 @@
-"""Chosen trials of the way back: a crash after each sub-step, and people who start nodes at the worst moments."""
+"""Hand-picked rollback trials: a crash after each sub-step, and manual node starts at critical moments."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ STARTS, BRIEFLY = Fault(0, "a person starts"), Fault(0, "a person starts", value
 
 
 def played(template: Path, *mishaps: Mishap, **more: Any) -> Verdict:
-    """Upgrade two nodes whose copies have no replicas, and roll them back. Both versions can form one cluster."""
+    """Upgrade and roll back a two-node cluster without replicas. The two versions can form a mixed cluster."""
     given = {"nodes": (DATA, BOTH), "wishes": (Wish.UPGRADE, Wish.ROLLBACK), "strategy": Strategy.IN_PLACE} | more
     scenario = WayBackScenario(
         seed=1,

@@ -1,6 +1,6 @@
-"""Homes of earlier releases open with today's program, and their half-finished work succeeds.
+"""Tests that state directories of earlier releases can be opened, and that their unfinished work completes.
 
-`tools/make_old_home.py COMMIT` makes them, and names each cluster after its state.
+`tools/make_old_home.py COMMIT` records the directories, and names each cluster after its state.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ from tests.support.databases.old_homes import HOMES, unpack
 STRATEGIES = ("auto", "in-place", "drain", "surge")
 OS_2, OS_3 = "opensearch:2.19.4", "opensearch:3.4.0"
 RUNNING, SUCCESS, FAILED = TaskStatus.RUNNING, TaskStatus.SUCCESS, TaskStatus.FAILED
-DOCUMENTS = 3 * (2**30 // 3 // 1024)  # of a half-built index: 1 GiB in three shards
+DOCUMENTS = 3 * (2**30 // 3 // 1024)  # in the partially rebuilt index: 1 GiB in three shards
 SCHEMAS = {"3e474f9c": "0017", "1f3a1b29": "0022", "46806acb": "0023"}
 WITH_PATHS = pytest.mark.parametrize("commit", SCHEMAS)
 WITH_RECOVERIES = pytest.mark.parametrize("commit", ["1f3a1b29", "46806acb"])
@@ -48,14 +48,17 @@ RECOVERIES = {"rollback-data": [SUCCESS], "failed-rollback": [SUCCESS, FAILED], 
 async def opened(commit: str, home: Path) -> AsyncIterator[Service]:
     unpack(commit, home)
     async with open_home_service(Settings(home=home), role="serve") as service:
-        await service.leases.reap("")  # all its processes were killed
+        await service.leases.reap("")  # all processes that used the directory were killed
         yield service
         assert (await service.audit.verify()).problem == ""
 
 
 @asynccontextmanager
 async def continued(service: Service, *names: str) -> AsyncIterator[None]:
-    """Work as a server does, but only on these clusters. Nothing answers at the address of the adopted one."""
+    """Run the server's background work on the named clusters only.
+
+    The others are removed, because nothing is listening at the adopted cluster's address.
+    """
     for cluster in (await service.clusters()).items:
         if cluster.name not in names:
             await service.store.remove_cluster(cluster.id)
@@ -78,7 +81,7 @@ async def _runs(service: Service, name: str, image: str) -> None:
 
 
 async def _tasks(service: Service, name: str) -> list[TaskStatus]:
-    """Oldest first."""
+    """Return the statuses of the cluster's tasks, oldest first."""
     return [task.status for task in reversed((await service.tasks((await service.cluster(name)).id)).items)]
 
 
@@ -95,7 +98,7 @@ async def _finished(service: Service, name: str) -> None:
 
 
 async def _arrived(service: Service, name: str, image: str) -> UpgradePath:
-    """Wait for the success of the path, with one task for each hop."""
+    """Wait for the upgrade path to succeed, and assert that it ran one task per hop."""
     mark = None
     while (path := await _path(service, name)).status is UpgradePathStatus.RUNNING:
         mark = await service.store.database.wait_change(mark, 1)
@@ -111,7 +114,7 @@ async def _has_index(service: Service, name: str, index: str) -> bool:
 
 
 async def _indices(service: Service, name: str) -> list[tuple[bool, int]]:
-    """Return of each index whether it refuses writes, and its documents."""
+    """Return a sorted list with each index's write block status and document count."""
     async with service.backend.engine(await service.cluster(name)) as engine:
         bodies = [await engine.indices.read(index.name) for index in (await engine.observe()).indices]
         return sorted([(body.blocked, await engine.indices.count(body.name)) for body in bodies if body is not None])

@@ -1,4 +1,7 @@
-"""The job of a comparison and its views. Its sandbox never finishes its start here: tests/long/hosts has real ones."""
+"""Tests for the comparison job and its views.
+
+The fake sandbox here never finishes starting. tests/long/hosts uses real sandboxes.
+"""
 
 from __future__ import annotations
 
@@ -47,7 +50,10 @@ class Samples:
 
 @dataclass
 class Slow(Sandbox):
-    """The sandbox of each host. `removed`: whether each removal has also tidied."""
+    """A fake sandbox, shared by all hosts, that never finishes starting.
+
+    `removed` records the `tidy` argument of each removal.
+    """
 
     world: World
     has: Room = field(default_factory=lambda: Room("", OLD, 8 * GIB, 50 * GIB, 100 * GIB))
@@ -187,7 +193,10 @@ async def test_a_request_that_cannot_work_stores_nothing(slow: Slow, request_, k
 
 
 async def with_outcome(slow: Slow):
-    """Return a comparison that has ended with one difference, as 1f3a1b29 recorded it, and has kept its example."""
+    """Store and return a finished comparison with one difference and its example.
+
+    The difference has the form that release 1f3a1b29 recorded.
+    """
     service, job = slow.world.service, await slow.begin(replace(REQUEST, values=True))
     difference = Difference(
         Change.TOTAL, "Searches with min_score find other documents", "1,325 hits", "0 hits", "Choose it anew.",

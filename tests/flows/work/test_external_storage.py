@@ -1,4 +1,4 @@
-"""The check decides about rollback data from the nodes' effective settings, whatever their driver reports."""
+"""Tests that the check uses the nodes' effective settings, not their driver, to decide if rollback is possible."""
 
 from __future__ import annotations
 

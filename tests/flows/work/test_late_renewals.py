@@ -1,4 +1,7 @@
-"""On a busy machine, renewals of a cluster lease come late. The work goes on unless another process has taken it."""
+"""Tests for late renewals of a cluster lease on a busy machine.
+
+Work continues unless another process has acquired the lease.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +35,7 @@ STALL_S, WORK_S = 20, 30
 
 
 class Stalling:
-    """The database of one process. During a stall, its writes wait, as they do for a busy disk."""
+    """A database wrapper for one process whose writes can be stalled, as if the disk were busy."""
 
     def __init__(self, database: Database) -> None:
         self._database = database
@@ -53,7 +56,7 @@ class Stalling:
 
 
 class Hosts(SimDriver):
-    """Hosts that only one request at a time may prepare. Their first long work stalls the database."""
+    """A driver whose first slow operation stalls the database. Only one request at a time may prepare its hosts."""
 
     inspects = True
     database: Stalling
@@ -80,7 +83,7 @@ class Hosts(SimDriver):
 
 
 class Busy(SimBackend):
-    """Simulated clusters on such hosts."""
+    """A simulated backend whose driver stalls the database."""
 
     busy: Hosts
 
@@ -91,7 +94,7 @@ class Busy(SimBackend):
 
 @dataclass
 class Machine:
-    """A process whose database stalls. `other` is a process beside it, for which it does not."""
+    """A process whose database writes stall. `other` manages the leases of a second, unaffected process."""
 
     lab: Lab
     database: Stalling
@@ -102,7 +105,7 @@ class Machine:
         return self.lab.service.leases.held(self.lab.cluster.id)
 
     async def take(self) -> Lease:
-        """Let the other process take the lease as soon as it can."""
+        """Acquire the lease for the other process as soon as it becomes available."""
         while (lease := await self.other.claim(self.lab.cluster.id)) is None:
             await self.lab.clock.sleep(0.33)
         return lease
@@ -121,7 +124,7 @@ async def machine(lab: Lab) -> Machine:
 
 @pytest.fixture
 async def slow(machine: Machine) -> Machine:
-    """The same with slow hosts."""
+    """Return the `machine` fixture with slow hosts."""
     lab = machine.lab
     backend = Busy(lab.world, (OLD, NEW), lab._interceptor)
     backend.busy = Hosts(lab.world, lab._interceptor)
@@ -182,7 +185,7 @@ async def test_a_task_has_no_effect_after_another_process_took_its_lease(machine
 
 @pytest.mark.sqlite
 async def test_any_holder_goes_on_and_its_own_process_does_not_take_the_lease(machine: Machine) -> None:
-    """In a server, the runner and all requests share one `Leases`."""
+    """In a server, the runner and all requests share one `Leases` instance."""
     leases = machine.lab.service.leases
     await machine.lab.submit()
     async with machine.held() as lease:
@@ -232,7 +235,7 @@ async def test_work_that_may_not_pause_for_so_long_stops(machine: Machine, limit
 
 
 async def test_a_failed_check_leaves_no_task_running(machine: Machine) -> None:
-    """The process is suspended between an `await` and the check, so the work has no opportunity to pause."""
+    """The process is suspended between an `await` and the lease check, so the work has no opportunity to pause."""
     loop, left_behind = asyncio.get_running_loop(), list[asyncio.Task[None]]()
     assert isinstance(loop, VirtualLoop)
 

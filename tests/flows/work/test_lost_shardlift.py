@@ -1,4 +1,4 @@
-"""If Shardlift is lost, a stranger can finish the stopped node. When Shardlift returns, it leaves that node running."""
+"""Tests that an operator can finish a stopped node while Shardlift is down, and that it then stays running."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ async def started_by_hand(lab: Lab, name: str) -> None:
 
 
 async def stops_of(lab: Lab, name: str) -> int:
-    """Return how often the node has stopped at the end of the task."""
+    """Run the task to completion and return how many times the node was stopped."""
     done = await lab.drive()
     assert done.status is TaskStatus.SUCCESS, done.fail_message
     assert (lab.world.lost(), lab.world.persistent) == ({}, {})
@@ -61,7 +61,7 @@ async def test_a_node_stops_again_only_if_it_lacks_something(lab: Lab, replaces:
 
 
 class NotingDriver(SimDriver):
-    """Hosts that keep the notes, by their addresses."""
+    """A simulated driver that records the note left on each host, keyed by address."""
 
     def __init__(self, world: World) -> None:
         super().__init__(world)

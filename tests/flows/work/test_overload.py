@@ -1,4 +1,4 @@
-"""While its lease renewals are late, a process starts no new tasks, but continues those that have started."""
+"""Tests that a process with late lease renewals starts no new tasks, but continues those already started."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ VIRTUAL_TIME = True
 
 
 class SlowLeases(Leases):
-    """Records the clusters that the runner tries to lease, and leases only the one that is simulated."""
+    """A lease manager that records which clusters the runner tries to lease, and grants only the simulated one."""
 
     def __init__(self, lab: Lab) -> None:
         super().__init__(lab.service.store.database, lab.clock, "slow", 8)
@@ -39,7 +39,10 @@ class SlowLeases(Leases):
 
 
 async def add_task(lab: Lab, model: Task, kind: TaskKind = TaskKind.UPGRADING, *, started: bool = False) -> str:
-    """Store a task that waits for a process, and return its new cluster's id. A started one is between two nodes."""
+    """Store an unclaimed task on a new cluster, and return the cluster's ID.
+
+    If `started` is set, the task is waiting between two nodes.
+    """
     cluster = make_cluster(lab.cluster.project_id, 3, ("zone-a",), f"other-{uuid4().hex[:8]}")
     cluster = replace(cluster, nodes=tuple(replace(node, address=node.name) for node in cluster.nodes))
     task = replace(model, id=str(uuid4()), cluster_id=cluster.id, kind=kind)

@@ -1,4 +1,7 @@
-"""Rules come before hosts. A preparation that a client cannot wait for is the first stage of its task."""
+"""Tests for host preparation, which runs after the rules have passed.
+
+If the client cannot wait for the preparation, it becomes the first stage of the task.
+"""
 
 from __future__ import annotations
 
@@ -43,7 +46,7 @@ OLDER = sim_image("1.3.20")
 
 
 class SlowHosts(SimDriver):
-    """A download takes 40 s, and a rehearsal or an inspection before a restart three minutes."""
+    """A simulated driver whose downloads take 40 s, and whose rehearsals and pre-restart inspections take 180 s."""
 
     inspects, prepares_at_once = True, False
     calls: list[str]
@@ -178,7 +181,7 @@ async def test_a_client_that_has_left_starts_no_task(slow: Lab, seconds: float) 
 
 @pytest.mark.databases
 async def test_the_database_lets_no_process_begin_a_task_before_its_hosts_are_prepared(slow: Lab) -> None:
-    """An older release knows no preparation, and marks each task as active before it changes anything."""
+    """An older release does not know about preparation, but marks a task as active before it changes anything."""
     task = await impatiently(slow, Patience(0.5))
     async with slow.service.leases.held(slow.cluster.id) as lease:
         with pytest.raises(IntegrityError):
@@ -186,7 +189,7 @@ async def test_the_database_lets_no_process_begin_a_task_before_its_hosts_are_pr
 
 
 def young(lab: Lab) -> None:
-    """Let each release open the indices."""
+    """Set the indices' creation version so that every release in the test can open them."""
     for index in lab.world.indices.values():
         index.created_on = OLD.version
 

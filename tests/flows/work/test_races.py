@@ -1,4 +1,4 @@
-"""A person or a script asks for something at exactly the wrong moment."""
+"""Tests for race conditions between operator requests and background work."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ MOMENTS = (-1, *range(0, 40, 5))
 
 
 async def turns(count: int) -> None:
-    """Let others run so many times."""
+    """Yield control to the event loop `count` times."""
     for _ in range(count):
         await asyncio.sleep(0)
 
@@ -35,7 +35,7 @@ async def turns(count: int) -> None:
 async def test_no_hop_goes_on_after_the_abort_of_its_upgrade_path(lab: Lab, tmp_path: Path) -> None:
     request = UpgradeRequest(lab.cluster.id, OS_2.reference, strategy=Strategy.IN_PLACE)
     await lab.service.upgrades.start(replace(request, via=(OS_1.reference,)))
-    await lab.drive()  # the first hop is done, and the next one begins
+    await lab.drive()  # finishes the first hop, so the next one is due
     hops = set()
     for moment in MOMENTS:
         home = tmp_path / str(moment)
@@ -52,7 +52,10 @@ async def test_no_hop_goes_on_after_the_abort_of_its_upgrade_path(lab: Lab, tmp_
 
 
 async def _abort_at(lab: Lab, moment: int) -> int:
-    """Abort at once, or so many turns after the plan of the next hop has been made."""
+    """Abort the upgrade path `moment` event loop iterations after its next hop is planned.
+
+    A negative value aborts immediately. Return the number of hops that have started.
+    """
     planned, admission = asyncio.Event(), lab.service.admission
 
     class Watched(Admission):
@@ -84,7 +87,7 @@ async def test_a_task_does_not_wait_for_a_window_that_someone_removes(lab: Lab) 
         await asyncio.sleep(moment / 1000)
         await lab.service.set_policy(task.id, PolicyChange(windows=()))
 
-    for moment in reversed(range(60)):  # late ones first, because an early one lets the task begin
+    for moment in reversed(range(60)):  # longest delay first, because an early removal lets the task start
         await lab.service.set_policy(task.id, PolicyChange(windows=(closed,)))
         working = asyncio.create_task(lab.drive())
         await remove(moment)
@@ -97,7 +100,7 @@ async def test_a_task_does_not_wait_for_a_window_that_someone_removes(lab: Lab) 
 
 
 class RetriedStore(Store):
-    """Someone retries each failed task right before the runner looks at it again."""
+    """A store that retries each failed task just before the runner reads it again."""
 
     async def task(self, task_id: str, project_id: str | None = None) -> Task:
         if (await super().task(task_id, project_id)).status is TaskStatus.FAILED:
@@ -123,7 +126,7 @@ async def test_a_retry_right_after_the_failure_keeps_the_spare_node(lab: Lab) ->
 
 @pytest.mark.databases
 async def test_existing_clusters_may_have_the_same_addresses(lab: Lab) -> None:
-    """Two private networks."""
+    """Clusters in separate private networks can use the same IP addresses."""
     for name in ("berlin", "rome"):
         nodes = tuple(
             replace(node, id=f"{name}-{node.name}", cluster_id=name, rest_url="http://10.0.0.4:9200")

@@ -1,4 +1,7 @@
-"""A snapshot counts as a backup unless its repository failed verification. The same runs on real nodes in `long`."""
+"""Tests that a snapshot counts as a backup unless its repository failed verification.
+
+The `long` suite runs the same checks on real nodes.
+"""
 
 from __future__ import annotations
 

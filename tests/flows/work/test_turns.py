@@ -1,4 +1,4 @@
-"""Which clusters a process works on, and in which order."""
+"""Tests for which clusters a process works on, and in which order."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from tests.support.clusters.worlds import Lab
 
 @asynccontextmanager
 async def running(service: Service, observer: Callable[[Event], None] = lambda _event: None) -> AsyncIterator[None]:
-    """Let a runner work during the block."""
+    """Run a task runner in the background for the duration of the context."""
     parts = {"backend": service.backend, "settings": service.settings, "clock": service.clock, "observer": observer}
     work = asyncio.create_task(Runner(service.store, service.leases, **parts, rest_s=0.05).run())
     try:
@@ -39,7 +39,7 @@ async def ended(service: Service, task: Task) -> None:
 
 
 async def test_half_upgraded_nodes_do_not_wait_for_a_free_place(fast_home: Path) -> None:
-    """Their worker has died in the middle of a node, and the other one may work on one cluster at a time."""
+    """A worker dies while upgrading nodes, and the remaining worker is limited to one cluster at a time."""
     async with many(fast_home, 3, clusters_max=1) as (service, worlds):
         first, *halfway = [await world.upgrade() for world in worlds]
         async with service.store.database.write() as connection:
@@ -63,7 +63,7 @@ async def test_half_upgraded_nodes_do_not_wait_for_a_free_place(fast_home: Path)
 
 
 async def test_a_process_leases_all_half_upgraded_nodes_before_it_works_on_any(lab: Lab) -> None:
-    """It leases 20 at once. The others must not wait for the work on these."""
+    """Leases are acquired in batches of 20, and later batches must not wait for the work on the first."""
     first, store = await lab.submit(), lab.service.store
     for number in range(20):
         new_id = str(uuid4())

@@ -1,4 +1,4 @@
-"""A process that gets no answer from a cluster leaves the task to others: it may be the one that has lost its way."""
+"""Tests that a process that cannot reach a cluster leaves the task to others, since its own network may be down."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ async def test_a_cluster_that_answers_nobody_fails_its_task(lab: Lab, shared: bo
 
 
 async def test_a_host_that_reboots_for_minutes_only_delays_the_upgrade(lab: Lab) -> None:
-    """Shardlift has stopped its engine, and nobody else would start it."""
+    """The task must keep waiting, because it has stopped the host's engine and nothing else would start it."""
     task, begun_s = await lab.submit(), lab.clock.elapsed_s()
     error = HostUnreachableError("no route to host")
 
@@ -78,7 +78,10 @@ async def test_a_host_that_reboots_for_minutes_only_delays_the_upgrade(lab: Lab)
 
 
 async def test_an_abort_waits_for_a_host_whose_engine_is_stopped(lab: Lab) -> None:
-    """Otherwise nobody would start it again. Before the engine stops, an abort ends the task at once."""
+    """The abort waits because nothing else would start the engine again.
+
+    Before the engine stops, an abort ends the task immediately.
+    """
     task = await lab.submit()
     first = task.plan.nodes[0].name
     lab.fault = silent("host.switch", HostUnreachableError("no route to host"))

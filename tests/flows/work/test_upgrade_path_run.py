@@ -1,6 +1,6 @@
-"""An upgrade path runs hop by hop, and waits for the operator only if it must.
+"""Tests that an upgrade path runs one hop at a time, and waits for the operator only when necessary.
 
-`tests/unit/store/test_journal.py` proves that no hop begins twice.
+`tests/unit/store/test_journal.py` checks that no hop starts twice.
 """
 
 from __future__ import annotations
@@ -60,7 +60,10 @@ async def newest(lab: Lab) -> UpgradePath:
 
 
 async def upgraded_at_once(lab: Lab) -> None:
-    """End the running task as if it had upgraded all nodes: most tests ask only what comes between two tasks."""
+    """Mark the running task as successful and all nodes as upgraded, without running it.
+
+    Most tests only check what happens between two tasks.
+    """
     for task in await lab.service.store.running_tasks(lab.cluster.id):
         image, lease = lab.service.backend.image(task.image_id), await lab.service.leases.claim(lab.cluster.id)
         assert lease is not None
@@ -74,7 +77,7 @@ async def upgraded_at_once(lab: Lab) -> None:
 
 
 async def run(lab: Lab, work: Callable[[Lab], Awaitable[object]] = upgraded_at_once) -> UpgradePath:
-    """Let the tasks end and the upgrade path go on until neither changes any more."""
+    """Finish tasks and advance the upgrade path until it ends or stops changing."""
     while True:
         before = await newest(lab)
         await work(lab)
@@ -85,7 +88,7 @@ async def run(lab: Lab, work: Callable[[Lab], Awaitable[object]] = upgraded_at_o
 
 
 def rebuild_indices(lab: Lab) -> None:
-    """Rebuild all indices with the present version, as an operator does."""
+    """Simulate an operator rebuilding all indices on the current version."""
     node = next(iter(lab.world.nodes.values()))
     for index in lab.world.indices.values():
         index.created_by, index.created_on = node.engine, node.version
@@ -199,7 +202,7 @@ async def test_an_upgrade_path_rebuilds_indices_between_its_hops_if_it_may(lab: 
 
 
 async def before_old_indices(lab: Lab) -> None:
-    """Begin a path whose next hop needs new indices."""
+    """Start an upgrade path and finish its first hop, so that the next hop requires an index rebuild."""
     await begin(lab, image=OS_2.reference, reindex=True)
     await upgraded_at_once(lab)
 
@@ -240,7 +243,7 @@ async def test_after_a_crash_a_half_built_index_is_finished_or_given_back(lab: L
 
 
 async def test_a_runner_begins_no_hop_unless_it_may(lab: Lab) -> None:
-    """So `task watch` and `reindex` begin none without a server."""
+    """Without a server, `task watch` and `reindex` must not start the next hop."""
     await begin(lab, (ES_710.reference,), image=OS_1.reference)
     await upgraded_at_once(lab)
     for kinds, begun in (((), 1), ([JobKind.REINDEX], 1), ([JobKind.UPGRADE], 2)):
@@ -285,7 +288,7 @@ async def test_a_waiting_upgrade_path_continues_by_itself(lab: Lab) -> None:
 @pytest.mark.parametrize("reindex", [False, True])
 async def test_a_cluster_that_is_only_busy_needs_a_person_only_after_a_while(lab: Lab, reindex: bool) -> None:
     await begin(lab, ALL_HOPS, reindex=reindex)
-    if reindex:  # the third hop also needs new indices
+    if reindex:  # the third hop also requires an index rebuild
         await upgraded_at_once(lab)
         await lab.advance()
     lab.world.snapshotting = frozenset({("index-0", 0)})
@@ -353,7 +356,7 @@ async def test_a_failed_hop_stops_the_upgrade_path_until_the_retry(lab: Lab) -> 
 
 
 async def test_the_options_of_the_request_apply_to_every_hop(lab: Lab) -> None:
-    """Here, the nodes really run the tasks of both hops."""
+    """Both hops run their tasks on the simulated nodes, instead of being marked as successful."""
     await begin(lab, (ES_710.reference,), image=OS_1.reference, policy=Policy(canary=True))
     for _ in range(2):
         task = (await lab.service.tasks(lab.cluster.id)).items[0]
@@ -388,7 +391,7 @@ async def test_a_path_with_a_backup_check_takes_one_more_snapshot_after_a_rebuil
 
 
 async def finish_with_jobs(lab: Lab) -> UpgradePath:
-    """Return the path once it has ended or needs an operator."""
+    """Run the upgrade path until it ends or needs an operator, and return it."""
     while (path := await run(lab)).status is UpgradePathStatus.RUNNING:
         if path.waits is not None and path.waits.kind is WaitKind.HOP_BLOCKED:
             break
