@@ -1,1 +1,1 @@
-"""The benchmarks. `make bench` runs one, and docs/benchmarks.md has the results."""
+"""Benchmarks. Run one with `make bench`; the results are in docs/benchmarks.md."""

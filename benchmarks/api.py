@@ -1,7 +1,7 @@
-"""Polls of UpgradeDetail a second, for homes with 10 to 10,000 tasks, compared with moto.
+"""Measure UpgradeDetail requests per second with 10 to 10,000 stored tasks, compared with moto.
 
-`shardlift serve` runs in a process of its own, and so does `moto_server`, which describes an OpenSearch domain. Each
-round measures every server for a moment, so all suffer alike from other work on the machine. All signatures differ.
+`shardlift serve` and `moto_server`, which describes an OpenSearch domain, run in separate processes. Each round
+measures every server briefly, so that background load affects them equally. All request signatures differ.
 """
 
 from __future__ import annotations
@@ -57,7 +57,11 @@ _MOTO_HEADERS = {
 
 @dataclass
 class Server:
-    """`headers` returns those of the next request. Each result has requests a second, and CPU us of one request."""
+    """A server under benchmark.
+
+    `headers`: returns the headers for the next request.
+    `results`: requests per second and CPU microseconds per request, for each round.
+    """
 
     name: str
     url: str
@@ -66,7 +70,10 @@ class Server:
     results: list[tuple[float, float]] = field(default_factory=list)
 
     def measure(self, seconds: float) -> None:
-        """Keep a request under way on each connection. One thread is enough, and an HTTP library would be too slow."""
+        """Measure throughput with one request in flight on each connection.
+
+        Uses raw sockets because an HTTP library would be too slow. One thread is enough.
+        """
         path = urlsplit(self.url).path
         made = ({"Host": "bench", **self.headers(number)} for number in range(_SIGNED))
         lines = (
@@ -77,7 +84,7 @@ class Server:
         cpu_s, begun_s, count = self._cpu_s(), time.monotonic(), 0
         while time.monotonic() < begun_s + seconds:
             for at, connection in enumerate(connections):
-                if self._answer_closes(connection):  # moto closes the connection after each answer
+                if self._answer_closes(connection):  # moto closes the connection after each response
                     connection.close()
                     connections[at] = self._connect(next(requests))
                 else:
@@ -93,7 +100,8 @@ class Server:
         return connection
 
     def _answer_closes(self, connection: socket.socket) -> bool:
-        head, _, body = connection.recv(_HEAD_MAX_BYTES).partition(b"\r\n\r\n")  # the head comes in one piece
+        """Read one response, and return whether the server will close the connection."""
+        head, _, body = connection.recv(_HEAD_MAX_BYTES).partition(b"\r\n\r\n")  # the headers arrive in one chunk
         length = re.search(rb"(?i)content-length: *(\d+)", head)
         if b" 200 " not in head[:20] or length is None:
             raise SystemExit(f"{self.name} answered {head[:200]!r}")
@@ -107,7 +115,10 @@ class Server:
 
 
 async def fill(home: Path, tasks: int, nodes: int) -> tuple[str, str, str]:
-    """Write a cluster with so many finished upgrades. Returns the path to poll, and the key."""
+    """Store a cluster with `tasks` finished upgrades.
+
+    Return the URL path to poll, the access key and the secret key.
+    """
     async with open_home_service(Settings(home=home)) as service:
         who = await service.create_project("bench")
         begun = datetime.now(UTC)
@@ -153,7 +164,7 @@ async def shardlift(tasks: int, nodes: int) -> AsyncIterator[Server]:
 
 @contextmanager
 def moto() -> Iterator[Server]:
-    """Run moto from a venv of its own in .cache, with every archive held to its digest."""
+    """Run moto from a separate virtual environment in .cache, installed with hash checking."""
     venv, wanted = ROOT / ".cache/bench", ROOT / "requirements/bench.txt"
     stamp = venv / ".installed"
     if not stamp.exists() or stamp.read_text() != wanted.read_text():
@@ -168,7 +179,7 @@ def moto() -> Iterator[Server]:
     with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as process:
         try:
             body = json.dumps({"DomainName": "bench", "EngineVersion": "OpenSearch_2.19"})
-            while True:  # ends once moto listens, or with its process
+            while True:  # until moto is listening or has exited
                 try:
                     connection = http.client.HTTPConnection("127.0.0.1", port, timeout=60)
                     connection.request("POST", _DOMAIN, body, _MOTO_HEADERS)
@@ -200,7 +211,7 @@ async def main() -> None:
     parser.add_argument("--rounds", type=int, default=20)
     parser.add_argument("--seconds", type=float, default=1, help="of load for each server in each round")
     given = parser.parse_args()
-    # The servers count requests as usual, but the load never reaches the limit.
+    # Rate limiting stays enabled, with a limit that the load never reaches.
     os.environ |= dict.fromkeys(("SHARDLIFT_KEY_RATE_PER_S", "SHARDLIFT_KEY_RATE_BURST"), "1000000000")
     async with AsyncExitStack() as stack:
         servers = [await stack.enter_async_context(shardlift(size, given.nodes)) for size in given.sizes]
@@ -208,7 +219,7 @@ async def main() -> None:
         for number in range(given.rounds + 1):
             for server in (*servers, other):
                 server.measure(given.seconds)
-                if number == 0:  # the first time, a server loads everything
+                if number == 0:  # warm-up round
                     server.results.clear()
         show(servers, other)
 

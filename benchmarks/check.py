@@ -1,6 +1,7 @@
-"""Time and memory of `shardlift check` without REST: rules, plan and dry run, for clusters of 10 to 1,000 nodes.
+"""Measure the time and memory of `shardlift check` for clusters of 10 to 1,000 nodes.
 
-Each size runs in a process of its own. Its peak memory includes the simulated cluster that it observes.
+This covers the rules, the plan and the dry run, but no REST requests. Each size runs in a separate process, whose peak
+memory includes the simulated cluster.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ _COPY_BYTES = 500 * MIB
 
 
 def measure(nodes: int, *, aware: bool, runs: int) -> dict[str, Any]:
-    """Check the same cluster several times. The quickest run counts."""
+    """Check the same cluster `runs` times and return the measurements of the fastest run."""
     scenario = even_scenario(nodes, _COPIES_PER_NODE, _COPY_BYTES)
 
     async def observed() -> RuleInput:

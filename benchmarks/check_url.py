@@ -1,6 +1,6 @@
-"""What `shardlift check URL` costs a large cluster: its requests and their bytes, and time and memory of the command.
+"""Measure the requests, response bytes, time and memory of `shardlift check URL` on a large cluster.
 
-A fake cluster answers as real nodes do. The command runs as a process of its own, first once to fill the fake's cache.
+A fake cluster responds like real nodes. The command runs as a subprocess; a warm-up run fills the fake's cache.
 """
 
 from __future__ import annotations

@@ -1,9 +1,10 @@
-"""Compare OpenSearch 2.19.4 with 3.4.0 on a real host, beside the two starts of an engine that this needs.
+"""Time a comparison of OpenSearch 2.19.4 and 3.4.0 on a real host, relative to its two engine starts.
 
-The cluster has ten indices of different shapes. Then they get ten times the documents, and the command runs again.
-It has no server, so its process does all of Shardlift's work. The hosts are those of `make test-hosts`.
+The cluster has ten indices with different mappings. The command runs a second time with ten times the documents. No
+server is running, so the command's process does all of Shardlift's work. Uses the hosts of `make test-hosts`.
 
-Before that, a process reads slow logs of 10 MB and 100 MB, made of recorded entries with varied values and fields.
+Before that, a subprocess parses slow logs of 10 MB and 100 MB, built from recorded entries with varied values and
+fields.
 """
 
 from __future__ import annotations
@@ -38,7 +39,7 @@ print(pathlib.Path("/proc/self/status").read_text())
 
 
 def measure(home: Path) -> tuple[float, float, float, int]:
-    """Return the seconds of the command and of its two starts, its most MiB, and the number of queries."""
+    """Run a comparison and return (total seconds, seconds for both engine starts, peak MiB, query count)."""
     log, output = home / "host-commands" / "ssh.log", home / "output"
     log.unlink(missing_ok=True)
     words = [sys.executable, "-m", "shardlift", "compare", "books", "--to", TARGETS["opensearch"], "--json"]

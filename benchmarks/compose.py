@@ -1,6 +1,7 @@
-"""Upgrade one real node in a Compose project with `docker compose up -d` and with Shardlift, and compare the downtime.
+"""Compare the downtime of upgrading one real Compose node with `docker compose up -d` and with Shardlift.
 
-Both images are present. The client and its measure are those of `downtime.py`. Needs root.
+Both images are already pulled. The client and the definition of downtime are the same as in `downtime.py`. Requires
+root.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ _WAYS = {
 
 
 def measure(docker: DockerEngine, command: tuple[str, ...], documents: int) -> float:
-    """Return the longest pause between two successes of the client, in seconds."""
+    """Run the upgrade and return the longest gap between two successful client requests, in seconds."""
     with (
         tempfile.TemporaryDirectory() as home,
         temporary_project(docker, Path(home)) as project,

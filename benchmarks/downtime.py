@@ -1,7 +1,7 @@
-"""Upgrade one node on a real host with a plain script and with `--downtime`, and compare what a client sees.
+"""Compare the downtime of upgrading one node on a real host with a plain script and with `--downtime`.
 
-The client writes and searches ten times a second. The downtime is its longest pause between two successes.
-Both ways take turns, and medians count. The hosts are those of `make test-hosts`, and this needs root as well.
+A client writes and searches ten times per second. The downtime is the longest gap between two successes. The two
+methods alternate, and medians are reported. Uses the hosts of `make test-hosts` and requires root.
 """
 
 from __future__ import annotations
@@ -28,7 +28,8 @@ from tests.support.real_hosts.small import open_small_books
 _PAUSE_S = 0.1
 _LIMIT_S = 900
 _BATCH = 5000
-# It keeps nothing, and checks nothing. With the old jvm.options, the new version would not start.
+# The baseline script saves no rollback data and runs no checks. It deletes the old jvm.options, with which the new
+# version would not start.
 _SCRIPT = f"""
 set -e
 sudo apt-get -qq update
@@ -66,7 +67,7 @@ def serves(client: httpx.Client) -> bool:
 
 
 def measure(books: Books, prepare: Callable[[Books, Path], list[str]], documents: int) -> dict[str, float]:
-    """Return the seconds of the downtime, and those of Shardlift's sub-steps."""
+    """Run the upgrade and return the downtime and the duration of each Shardlift sub-step, in seconds."""
     tls = ssl.create_default_context(cafile=books.ca)
     with (
         tempfile.TemporaryDirectory() as folder,

@@ -1,7 +1,7 @@
-"""500 upgrades of simulated clusters at once, in one process: wall time, CPU time and memory.
+"""Measure the wall time, CPU time and memory of 500 concurrent simulated upgrades in one process.
 
-Half of the clusters have a fault that fails their upgrade once, and a tenth have a slow node. Each failed upgrade is
-retried until it succeeds, as automation does it.
+Half of the clusters have an injected fault that fails their upgrade once, and a tenth have a slow node. Each failed
+upgrade is retried until it succeeds, as an automated client would do.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ _RUNS_MAX = 5
 
 
 async def bench(clusters: int, speed: float) -> Counter[str]:
-    """Return how many upgrades ended in each way."""
+    """Upgrade all clusters concurrently and return the number of upgrades for each outcome."""
     with temporary_home() as home:
         settings = Settings(home=home, port=0, clusters_max=clusters, project_clusters_max=clusters)
         async with emulating(settings, Shape()) as (service, ready):

@@ -1,9 +1,9 @@
-"""Upgrade the same secured cluster on real hosts with an Ansible playbook and with Shardlift, and compare both.
+"""Compare upgrades of the same secured cluster on real hosts by an Ansible playbook and by Shardlift.
 
-The playbook, `rolling_upgrade.yml`, follows the documented rolling procedure. A client writes and searches meanwhile.
-There are two clusters: one with documents of 1 KB, and a small one that also has an index without replicas.
-All ways take turns, and medians count. `--rehearse-indices` only times the rehearsal of a single node.
-The hosts are those of `make test-hosts`, and this needs root as well.
+The playbook, `rolling_upgrade.yml`, follows the documented rolling upgrade procedure. A client writes and searches
+throughout. There are two clusters: one with 1 KB documents, and a small one that also has an index without replicas.
+The methods alternate, and medians are reported. `--rehearse-indices` only times the rehearsal of a single node. Uses
+the hosts of `make test-hosts` and requires root.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ from tests.support.real_hosts.small import open_small_books
 
 TARGET = "3.4.0"
 _BIN = Path(sys.executable).parent
-# To measure another release, name its command here.
+# To measure a different release, set this variable to its executable.
 _PROGRAM = os.environ.get("BENCH_PROGRAM", str(_BIN / "shardlift"))
 _LOOK_S = 0.25
 _BATCH = 5000
@@ -52,9 +52,11 @@ _REHEARSED = re.compile(r"rehearsing the start with \S+(?: \(.*\))?: (?:(\d+) mi
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """What one upgrade cost. `away_s`: how long each node did not answer. `parts_s`: where Shardlift's time went.
+    """The measurements of one upgrade.
 
-    `rehearsals_s`: the longest of the rehearsals, which begin together.
+    `away_s`: how long each node was unreachable.
+    `parts_s`: Shardlift's time by phase.
+    `rehearsals_s`: the duration of the longest rehearsal. All rehearsals start at the same time.
     """
 
     wall_s: float
@@ -70,7 +72,7 @@ class Result:
 
 @dataclass(frozen=True, slots=True)
 class Content:
-    """What a cluster holds. `used`: the indices of the client, with their numbers of replicas."""
+    """The test data of a cluster. `used` maps each index that the client uses to its replica count."""
 
     documents: int
     size_bytes: int
@@ -78,7 +80,7 @@ class Content:
 
 
 def fill(books: Books, content: Content) -> None:
-    """Create the indices, and write the documents into one with a replica."""
+    """Create the indices and bulk-load the documents into an index with one replica."""
     for name, replicas in {"library": 1, **content.used}.items():
         settings = {"settings": {"number_of_shards": 3 if replicas else 1, "number_of_replicas": replicas}}
         books.call("PUT", f"/{name}?wait_for_active_shards=all", settings).raise_for_status()
@@ -94,7 +96,7 @@ def fill(books: Books, content: Content) -> None:
 
 
 def by_playbook(books: Books, folder: Path) -> list[str]:
-    """Return the command that upgrades the cluster by the playbook."""
+    """Write the Ansible inventory and return the command that runs the upgrade playbook."""
     variables = {
         "ansible_ssh_common_args": f"-F {books.rack.home}/ssh_config",
         "ansible_python_interpreter": "/usr/bin/python3",
@@ -137,9 +139,9 @@ def sent_bytes(books: Books) -> int:
 
 
 async def watch(url: str, over: asyncio.Event) -> float:
-    """Return for how many seconds the node did not answer."""
+    """Poll a node until the event is set, and return how many seconds it was unreachable."""
     away_s = 0.0
-    async with httpx.AsyncClient(verify=False, timeout=2) as client:  # noqa: S501  (it only looks whether one answers)
+    async with httpx.AsyncClient(verify=False, timeout=2) as client:  # noqa: S501  (only a liveness probe)
         while not over.is_set():
             begun_s = time.monotonic()
             try:
@@ -152,7 +154,7 @@ async def watch(url: str, over: asyncio.Event) -> float:
 
 
 async def measure(books: Books, content: Content, command: list[str], log: Path) -> Result:
-    """Run the command while a client writes and searches."""
+    """Run and measure the upgrade command while a client writes and searches."""
     urls = [f"https://{address(name)}:9200" for name in HOSTS]
     async with ClusterClient(urls, login=ADMIN, tls=ssl.create_default_context(cafile=books.ca)) as client:
         probe, over = Probe(client, list(content.used)), asyncio.Event()
@@ -182,7 +184,7 @@ async def measure(books: Books, content: Content, command: list[str], log: Path)
 
 
 def profile(wall_s: float) -> dict[str, float]:
-    """Return the seconds of each sub-step over all nodes, and those before the task and between sub-steps."""
+    """Return the seconds spent in each sub-step (summed over all nodes), between sub-steps, and outside the task."""
     listed = [_PROGRAM, "task", "list", "books", "--json"]
     (task,) = json.loads(subprocess.run(listed, stdout=subprocess.PIPE, check=True).stdout)["tasks"]
 
@@ -197,7 +199,7 @@ def profile(wall_s: float) -> dict[str, float]:
 
 
 def run(books: Books, prepare: Callable[[Books, Path], list[str]], content: Content) -> Result:
-    """Upgrade the cluster once, as new and with this content."""
+    """Reset the cluster, load the test data and measure one upgrade."""
     books.ready()
     fill(books, content)
     with tempfile.TemporaryDirectory() as temporary:
@@ -220,12 +222,13 @@ def longest_rehearsal_s(log: str) -> float:
 
 
 def rehearsals_beside_start(result: Result) -> float:
+    """Return the duration of the longest rehearsal relative to the mean duration of a node start."""
     start = f"{SubStep.NODE_START.value} {SubStep.NODE_START.title}"
     return result.rehearsals_s / (result.parts_s[start] / len(HOSTS)) if result.rehearsals_s else 0.0
 
 
 def show(title: str, results: Mapping[str, Sequence[Result]]) -> None:
-    """Print medians, and their ratios to the playbook. Failures are sums: each one counts."""
+    """Print the medians and their ratios to the playbook. Failures are summed, so that none is hidden."""
     table = Table("", *results, title=title)
     middle: dict[str, Callable[[Result], float]] = {
         "wall, s": lambda one: one.wall_s,
@@ -249,7 +252,10 @@ def show(title: str, results: Mapping[str, Sequence[Result]]) -> None:
 
 
 def time_rehearsals(rack: Rack, counts: Sequence[int], rounds: int) -> None:
-    """Print how long one node rehearses with so many indices. Each has 50 fields of its own, and no started shard."""
+    """Print the rehearsal duration of one node for each index count.
+
+    Each index has 50 unique fields and no started shard.
+    """
     books = open_small_books(rack, "opensearch", 1)
     limit = {"persistent": {"cluster.max_shards_per_node": 2 * max(counts)}}
     books.call("PUT", "/_cluster/settings", limit).raise_for_status()

@@ -1,6 +1,7 @@
-"""What people and programs cost that look at a large cluster: `cluster show`, and an upgrade that they watch.
+"""Measure the overhead of monitoring a large cluster: running `cluster show`, and watching an upgrade.
 
-With `--status`: what `status` costs for many clusters, beside `cluster list` of a release that did not ask them yet.
+With `--status`, measure `status` for many clusters instead. The baseline is `cluster list` of an earlier release that
+did not query the clusters.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ from tests.support.clusters.rest_cluster import Member, RestCluster, serving
 
 _INSTALLER = Path(__file__).parents[1] / "tools" / "earlier_release.py"
 _POLL_S = 1.0
-_PLAIN_LIST = "c115d9ec"  # its `cluster list` only reads the database
+_PLAIN_LIST = "c115d9ec"  # in this release, `cluster list` only reads the database
 
 
 def start(home: Path, *words: str, python: str = sys.executable) -> subprocess.Popen[bytes]:
@@ -54,7 +55,7 @@ def ask(home: Path, *words: str) -> Any:
 
 
 def show(home: Path, nodes: int) -> float:
-    """Return the processor time of `cluster show` for an adopted cluster, as a median of three."""
+    """Return the median CPU seconds of three `cluster show` runs on an adopted cluster."""
     cluster, name = RestCluster([Member(f"data-{at}") for at in range(nodes)], indices=nodes), f"of-{nodes}"
     with serving(cluster) as url:
         cluster.http_address = url.removeprefix("http://")
@@ -72,9 +73,10 @@ def show(home: Path, nodes: int) -> float:
 
 @contextmanager
 def watchers(home: Path, task: dict[str, Any], login: dict[str, str]) -> Iterator[Callable[[bool], None]]:
-    """Let a person follow the task, and a CSS client ask for the upgrade and the cluster each second.
+    """Run `task watch` and a CSS client that polls the upgrade and the cluster every second.
 
-    Yield a switch for both. The speed of a machine drifts, so only short turns can be compared.
+    Yields a function that pauses or resumes both. Machine speed drifts, so only short alternating intervals are
+    comparable.
     """
     over, on, url = Event(), Event(), f"{login['url']}/v1.0/{login['project_id']}/clusters/{task['cluster_id']}"
 
@@ -92,7 +94,7 @@ def watchers(home: Path, task: dict[str, Any], login: dict[str, str]) -> Iterato
     with running(home, "task", "watch", task["task_id"]) as person:
         polling.start()
         try:
-            time.sleep(5)  # the command has started, and has read the whole task once
+            time.sleep(5)  # wait until the command has started and read the whole task once
             yield switch
         finally:
             person.send_signal(signal.SIGCONT)
@@ -101,7 +103,7 @@ def watchers(home: Path, task: dict[str, Any], login: dict[str, str]) -> Iterato
 
 
 def upgrade(home: Path, nodes: int, seconds: float, rounds: int) -> None:
-    """Count the nodes of one upgrade in turns: while nobody looks, and while they do."""
+    """Measure the speed of one upgrade in alternating intervals with and without watchers."""
     shape = ("--driver", "sim", "--image", "opensearch:2.19.4", "--zones", "a,b,c", "--speed", "10000")
     ask(home, "cluster", "create", "large", "--roles", f"data={nodes - 3},master=3", *shape)
     with ExitStack() as stack:
@@ -129,7 +131,7 @@ def upgrade(home: Path, nodes: int, seconds: float, rounds: int) -> None:
                 break
             ratios.append(_slower(turns))
             sums = {looks: [a + b for a, b in zip(sums[looks], turns[looks], strict=True)] for looks in sums}
-    if len(ratios) < 2:  # noqa: PLR2004  (a spread needs two)
+    if len(ratios) < 2:  # noqa: PLR2004  (a standard deviation needs two values)
         sys.exit("the upgrade ended before two rounds: use more --nodes or fewer --seconds")
     for looks, (done, wall_s, cpu_s) in sums.items():
         each = f"{wall_s / done:.2f} s, and {cpu_s / done:.2f} s of the server's CPU"
@@ -141,13 +143,16 @@ def upgrade(home: Path, nodes: int, seconds: float, rounds: int) -> None:
 
 
 def _slower(sums: Mapping[bool, Sequence[float]]) -> float:
-    """Return the time of a node while they look, beside that while nobody does."""
+    """Return the ratio of the time per node with watchers to the time without them."""
     return sums[True][1] / sums[True][0] / (sums[False][1] / sums[False][0])
 
 
 @contextmanager
 def measured(home: Path, python: str, clusters: int) -> Iterator[Callable[..., float]]:
-    """Serve so many simulated clusters. Yield what returns the processor time of a command, with that of the server."""
+    """Run a server with the given number of simulated clusters.
+
+    Yields a function that runs a command and returns the CPU seconds that the command and the server used.
+    """
     with running(home, "serve", "--port", "0", python=python) as process:
         while (found := own_server(home)) is None:
             if process.poll() is not None:
@@ -173,14 +178,17 @@ def measured(home: Path, python: str, clusters: int) -> Iterator[Callable[..., f
 
 
 def status(folder: Path, clusters: int, rounds: int) -> None:
-    """Compare in turns. `status` has to ask the clusters whose reading is old, so measure both cases."""
-    os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # or the earlier release would compile its source each time
+    """Compare the CPU time of `status` with the baseline, in alternating runs.
+
+    `status` queries the clusters whose cached state is stale, so both the fresh and the stale case are measured.
+    """
+    os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # otherwise the earlier release recompiles its source each time
     release = subprocess.check_output([sys.executable, _INSTALLER, _PLAIN_LIST], text=True).strip()
     with (
         measured(folder / f"old-{clusters}", f"{release}/.venv/bin/python", clusters) as old,
         measured(folder / f"new-{clusters}", sys.executable, clusters) as new,
     ):
-        old("cluster", "list"), new("status"), new("status", "shop-0")  # the first calls import and compile
+        old("cluster", "list"), new("status"), new("status", "shop-0")  # warm-up: import and compile
         turns = [(old("cluster", "list"), new("status"), new("status", "shop-0")) for _ in range(rounds)]
         cold = []
         for _ in range(3):

@@ -1,6 +1,6 @@
-"""Time and memory of Shardlift while many hosts stage a package and rehearse its start, over SSH.
+"""Measure Shardlift's time and memory while many hosts stage a package and run a rehearsal over SSH.
 
-The hosts are SSH servers in a process of their own. They answer like the host agent, as fast as real hosts.
+The hosts are SSH servers in a separate process. They imitate the host agent, with the latency of real hosts.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ def serve_all(count: int, folder: Path, ready: Event) -> None:
 
 
 def write_ssh_files(folder: Path) -> Path:
-    """Write a key, known_hosts and the SSH configuration. Return the configuration."""
+    """Write a key pair, known_hosts and an SSH configuration file, and return the configuration file's path."""
     key = asyncssh.generate_private_key("ssh-ed25519")
     key.write_private_key(folder / "key")
     key.write_public_key(folder / "key.pub")

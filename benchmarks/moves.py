@@ -1,6 +1,7 @@
-"""Bytes and time of each strategy, and of plain scripts of the documented procedures, on the same clusters.
+"""Measure the bytes copied and the duration of each strategy, compared with scripts of the documented procedures.
 
-Simulated clusters run in virtual time, and real ones on this machine. docs/benchmarks.md explains aims and columns.
+All run on the same clusters. Simulated clusters use virtual time, and real ones run on this machine. docs/benchmarks.md
+explains the targets and the columns.
 """
 
 from __future__ import annotations
@@ -42,12 +43,12 @@ from trials.scenario import IndexDraw, NodeDraw, Scenario
 from trials.time import VirtualClock, run_virtual
 
 PLAIN, BARE = "plain drain", "bare in place"
-# How often the scripts ask: the documented one once a second, and the bare one as fast as the engine allows.
+# Poll intervals: once per second for the documented script, and as fast as the engine allows for the bare one.
 _POLLS_S = {PLAIN: 1.0, BARE: 0.05}
 _STRATEGIES = (*map(str, Strategy), *_POLLS_S)
 _ZONES = ("zone-a", "zone-b", "zone-c")
-_BYTES_PER_S = 40 * MIB  # indices.recovery.max_bytes_per_sec as the engines have it
-_STATS_S = 12.0  # engines renew sizes and retention leases every 10 s
+_BYTES_PER_S = 40 * MIB  # the engines' default for indices.recovery.max_bytes_per_sec
+_STATS_S = 12.0  # the engines refresh sizes and retention leases every 10 s
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,9 +63,11 @@ class Stage:
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """`walk_bytes`: copied until the last node was back. `bytes_moved`: with the engine's final balancing.
+    """The measurements of one upgrade with one strategy.
 
-    `eta_error`: after a quarter of the nodes, as a share of the remaining time.
+    `walk_bytes`: bytes copied until the last node rejoined.
+    `bytes_moved`: the same, plus the final rebalancing.
+    `eta_error`: the ETA error after a quarter of the nodes, as a fraction of the remaining time.
     """
 
     ended: str
@@ -77,7 +80,7 @@ class Result:
 
     def row(self, strategy: str, nodes: int) -> dict[str, object]:
         aims = {"surge": 1.02, "drain": 1.05 * (1 + 1 / nodes), "in_place": 0.02, "auto": 0.02}
-        # The plain drain copies much between the nodes, at the same time.
+        # No limit applies to the plain drain, which copies much data between nodes in parallel.
         limit_s = 0.0 if strategy == PLAIN else self.boots_s + self.walk_bytes / _BYTES_PER_S
         return {
             "ended": self.ended,
@@ -92,13 +95,13 @@ class Result:
 
 
 async def measured(stage: Stage, strategy: str, batch_size: int) -> Result:
-    """Upgrade the cluster by a strategy of Shardlift, or by a plain script."""
+    """Upgrade the cluster with a Shardlift strategy or a baseline script, and return the measurements."""
     engine = stage.service.backend.engine(stage.cluster)
     try:
         data_bytes = sum(copy.size_bytes or 0 for copy in (await engine.observe()).shards)
         if strategy in _POLLS_S:
             driver = stage.service.backend.driver(stage.cluster.driver)
-            await driver.prepare(stage.target)  # Shardlift's time begins with the first node, too
+            await driver.prepare(stage.target)  # not timed: Shardlift's time also starts with the first node
             script = PlainUpgrade(engine, driver, stage.clock, stage.cluster, stage.target, _POLLS_S[strategy])
             begin_s = stage.clock.elapsed_s()
             ended = await script.run(drain=strategy == PLAIN)
@@ -115,7 +118,7 @@ async def measured(stage: Stage, strategy: str, batch_size: int) -> Result:
 
 
 async def _upgraded(stage: Stage, strategy: Strategy, batch_size: int) -> tuple[Task, float | None]:
-    """Return the task at its end, and the error of its ETA after a quarter of the nodes."""
+    """Run an upgrade and return the finished task and its ETA error after a quarter of the nodes."""
     service, quarter = stage.service, asyncio.Event()
     request = UpgradeRequest(stage.cluster.id, stage.target.id, strategy, batch_size=batch_size)
     task = await service.upgrade(request)
@@ -153,7 +156,7 @@ async def _upgraded(stage: Stage, strategy: Strategy, batch_size: int) -> tuple[
 
 
 def _boots_s(task: Task) -> float:
-    """Return how long the task had to wait for boots: of each batch the longest, and all spare nodes."""
+    """Return the seconds spent waiting for node starts: the slowest node of each batch, plus all spare nodes."""
     boots = {
         row.node: (row.end - row.begin).total_seconds()
         for row in task.steps
@@ -166,7 +169,7 @@ def _boots_s(task: Task) -> float:
 
 
 def even_scenario(nodes: int, copies: int, copy_bytes: int) -> Scenario:
-    """Return a cluster without faults, with so many shard copies on each node. Three nodes can be elected."""
+    """Return a fault-free scenario with `copies` shard copies per node and three master-eligible nodes."""
     roles = ("cluster_manager", "data", "ingest")
     shards = nodes * copies // 2
     return Scenario(
@@ -184,7 +187,7 @@ async def simulated_stage(nodes: int, copies: int, copy_bytes: int) -> AsyncIter
     cluster = model_cluster(scenario, clock.now)
     world = simulated(scenario, cluster, clock)
     with temporary_home() as home:
-        # The wall time is compared with the time of the bytes at the engines' own limit, so nobody raises it.
+        # The wall time is compared with the transfer time at the default recovery rate, so the rate must not be raised.
         settings = Settings(home=home, cluster_lease_s=1e6, cluster_lease_renew_s=1e5, recovery_raise_max=1)
         migrate(settings.database_path)
         backend = SimBackend(world, IMAGES)
@@ -199,14 +202,15 @@ async def simulated_stage(nodes: int, copies: int, copy_bytes: int) -> AsyncIter
 
 @asynccontextmanager
 async def real_stage(options: DemoOptions, small_indices: int) -> AsyncIterator[Stage]:
-    """Yield a cluster of real nodes. `small_indices`: how many indices it has besides, each with 6 copies."""
+    """Yield a cluster of real nodes with `small_indices` additional indices of 6 shard copies each."""
     async with staged(options, say) as stage:
         async with ClusterClient(stage.urls, timeout_s=60, deadline_s=120) as client:
             body = json.dumps({"settings": {"index": {"number_of_shards": 3, "number_of_replicas": 1}}}).encode()
             for number in range(small_indices):
                 await must(client, Call("PUT", f"/small-{number}?wait_for_active_shards=all", body), "no small index")
             await must(client, Call("POST", "/_flush"), "the flush failed")
-        # Otherwise the size of the data would be too small, and the first node would wait for its retention leases.
+        # Without this wait, the reported data size is too small and the first node has to wait for its retention
+        # leases.
         await asyncio.sleep(_STATS_S)
         yield Stage(stage.service, stage.cluster, stage.target, stage.service.clock)
 

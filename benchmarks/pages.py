@@ -1,7 +1,7 @@
-"""Measure what open pages cost the server: 200 people look at one running upgrade of a simulated cluster of 100 nodes.
+"""Measure the server load of 200 browser tabs that watch the upgrade of a simulated 100-node cluster.
 
-The simulated cluster runs in the same process. So the same server runs without pages before and after them, and the
-difference counts.
+The simulated cluster runs in the server process. The server is therefore also measured without open tabs, before and
+after, and the difference is reported.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from shardlift.cli.connection.client import Client, Server
 from shardlift.cli.connection.home_server import own_server
 
 _START_S = 120
-_FIRST_BYTES = 5000  # the first event has the whole page
+_FIRST_BYTES = 5000  # the first event contains the whole page
 
 
 def command(home: Path, *words: str) -> dict[str, object]:
@@ -52,7 +52,7 @@ def signed_in(home: Path) -> str:
 
 
 async def open_page(url: str, cookie: str, received: list[int], number: int) -> None:
-    """Follow a page like a browser, and count all bytes of the stream."""
+    """Read a page's event stream as a browser would, and count the bytes received."""
     parts = urlsplit(url)
     reader, writer = await asyncio.open_connection(parts.hostname, parts.port)
     headers = f"Host: {parts.netloc}\r\nAccept: text/event-stream\r\nCookie: {cookie}\r\n\r\n"
@@ -63,10 +63,10 @@ async def open_page(url: str, cookie: str, received: list[int], number: int) -> 
 
 
 async def measure(url: str, cookies: list[str], seconds: float, process: psutil.Process) -> tuple[float, float]:
-    """Return the share of a core that the server needs, and the bytes per page and minute."""
+    """Return the server's CPU usage as a fraction of one core, and the bytes sent per page per minute."""
     received = [0] * len(cookies)
     looking = [asyncio.create_task(open_page(url, cookie, received, number)) for number, cookie in enumerate(cookies)]
-    await asyncio.sleep(10 if cookies else 1)  # all of them have the first event
+    await asyncio.sleep(10 if cookies else 1)  # wait until every page has received the first event
     if not all(count > _FIRST_BYTES for count in received):
         raise RuntimeError(f"some pages got no event: {sorted(received)[::20]}")
     before, begun, cpu_s = sum(received), time.monotonic(), sum(process.cpu_times()[:2])

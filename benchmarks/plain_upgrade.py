@@ -1,9 +1,10 @@
-"""The documented upgrade procedures, as a plain script follows them. `make bench-moves` compares Shardlift with them.
+"""A plain script of the documented upgrade procedures, used as the baseline of `make bench-moves`.
 
-- Drain: exclude the node from allocation, wait until it holds no shard, and replace it with an empty disk.
-- In place: allocate only primaries, flush, and replace the node with its data.
+- Drain: exclude the node from allocation, wait until it holds no shards, and replace it with an empty disk.
+- In place: allocate only primaries, flush, and replace the node but keep its data.
 
-Then the script restores the setting, waits for green, and continues with the next node. The elected master comes last.
+The script then restores the setting, waits for green, and continues with the next node. The elected master is upgraded
+last.
 """
 
 from __future__ import annotations
@@ -25,7 +26,11 @@ _WAIT_S = 3600.0
 
 @dataclass
 class PlainUpgrade:
-    """One run of the script. It asks every `poll_s`. `recovered`: bytes by recovery."""
+    """One run of the baseline upgrade script.
+
+    `poll_s`: the poll interval.
+    `recovered`: the bytes copied by each shard recovery.
+    """
 
     engine: Engine
     driver: Driver
@@ -54,10 +59,10 @@ class PlainUpgrade:
         return "SUCCESS"
 
     async def _emptied(self, node: Node) -> bool:
-        """Wait until the node holds no shard. Returns False if none has moved for a minute.
+        """Wait until the node holds no shards. Return False if no shard has moved for a minute.
 
-        A replica cannot go to a node older than its primary's. Primaries gather on the first upgraded node, so the
-        replicas of a later node may have nowhere to go.
+        A replica cannot be allocated to an older node than its primary's. Primaries accumulate on the first upgraded
+        node, so the replicas of a later node may have no valid target.
         """
         moved_s = self.clock.elapsed_s()
         copies = await self.engine.shards()
@@ -96,5 +101,5 @@ class PlainUpgrade:
             await self.clock.sleep(self.poll_s)
 
     async def _note_recoveries(self) -> None:
-        """Note the bytes now, because the engine forgets the recoveries of copies that move on."""
+        """Record the bytes of each shard recovery, because the engine stops reporting it once the shard moves again."""
         self.recovered |= {one.key: one.bytes for one in await self.engine.recoveries()}

@@ -1,6 +1,6 @@
-"""1, 2 and 4 workers on one PostgreSQL upgrade 2,000 simulated clusters: upgrades per second, and the cost of each.
+"""Measure the throughput and cost of 2,000 simulated upgrades with 1, 2 and 4 workers on one PostgreSQL server.
 
-The clusters have no data, so that most of the work is Shardlift's own. All runs begin with the same database.
+The clusters have no data, so that most of the work is Shardlift's own. All runs start from the same database.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from shardlift.server.backends import open_home_service
 from tests.support.databases.fleet import NEW, OLD, Relay, Worker
 from tests.support.databases.postgresql import Server, running
 
-# Sub-steps also count upgrades that have not ended yet, in part.
+# Progress is measured in sub-steps, so that unfinished upgrades count proportionally.
 _STATE = """
 SELECT (SELECT count(*) FILTER (WHERE status = 'SUCCESS') * 1.0 / count(*) FROM step)::float,
     (SELECT xact_commit FROM pg_stat_database WHERE datname = current_database())
@@ -31,7 +31,7 @@ SELECT (SELECT count(*) FILTER (WHERE status = 'SUCCESS') * 1.0 / count(*) FROM 
 
 
 async def prepare(home: Path, url: str, clusters: int, speed: float) -> None:
-    """Create the clusters, and begin to upgrade them. No worker runs yet."""
+    """Create the clusters and submit their upgrades, before any worker is running."""
     async with open_home_service(Settings(home=home, database_url=url)) as service:
         project = (await service.create_project("bench")).project_id
         nodes, simulation = (NodeGroup(InstanceType.ESS, 3),), Simulation(data_bytes=0, speed=speed)
@@ -47,7 +47,7 @@ async def prepare(home: Path, url: str, clusters: int, speed: float) -> None:
 
 
 def measure(home: Path, server: Server, prepared: str, workers: int, given: argparse.Namespace) -> str:
-    """Let so many workers upgrade clusters of a copy for this time. Return a line of the table."""
+    """Run the workers on a copy of the prepared database, and return one row of the results table."""
     copy = Path(tempfile.mkdtemp(dir=home.parent))
     shutil.copytree(home, copy, dirs_exist_ok=True)
     url = server.create(prepared)

@@ -1,6 +1,7 @@
-"""What the build of a wheel adds to the package: its own version, and the documents for `shardlift docs`.
+"""Build hooks that add the version and the manual for `shardlift docs` to the wheel.
 
-pyproject.toml names this file. An editable installation gets neither, because it uses the files of the checkout.
+This file is referenced by pyproject.toml. An editable installation gets neither, because it uses the files in the
+checkout.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ _BUILT_FROM = ("src", "docs", "pyproject.toml", "README.md", "CHANGELOG.md")
 
 
 def version_of_build(root: Path = ROOT) -> str:
-    """Return the version of a wheel that is built now. Files that are in no commit add their digest to it."""
+    """Return the version for the wheel. If there are uncommitted changes, a digest of the sources is appended."""
     package = root / "src" / "shardlift"
     found = str(run_path(str(package / "version.py"))["version"](package))  # the build cannot import the package
     if _committed(root):
@@ -29,7 +30,7 @@ def version_of_build(root: Path = ROOT) -> str:
 
 
 def _committed(root: Path) -> bool:
-    """Return whether git has each file that gets into the wheel as it is now."""
+    """Return whether all files that go into the wheel are committed and unmodified."""
     if not (root / ".git").exists():
         return False
     command = (
@@ -57,7 +58,7 @@ def _digest(root: Path) -> str:
 
 
 class WheelHook(BuildHookInterface[Any]):
-    """Adds files to a wheel, and leaves the checkout as it is."""
+    """A build hook that adds files to the wheel without modifying the checkout."""
 
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
         if version == "editable":

@@ -15,7 +15,7 @@ from shardlift.hosts.local import this_machine
 # These files are older than the check. Never add one.
 _EXEMPT = """arguments configuration files folder guard head kept kept_release main metadata moves next_start rehearsal
     sandbox settle spare unit"""
-# The agent targets POSIX sh with `local`, as dash has it. It passes single-quoted scripts to `sh -c` (SC2016).
+# The agent targets POSIX sh plus `local`, like dash. It passes single-quoted scripts to `sh -c` (SC2016).
 _COMMAND = ("shellcheck", "--shell=dash", "--exclude=SC2016", "--format=json", "-")
 
 

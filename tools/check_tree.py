@@ -1,6 +1,6 @@
-"""Report tracked files that name a package registry's host, or have more than 1 MiB.
+"""Report tracked files that contain the host name of a package registry or are larger than 1 MiB.
 
-Such a host name ties the project to one network. The ordinary clients know where to fetch packages.
+Such a host name ties the project to one network. The package managers already know where to fetch packages.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from pathlib import Path
 
 SIZE_MAX_BYTES = 1024 * 1024
 
-# Each name has two parts, so that this file passes its own check.
+# Each name is split in two, so that this file passes its own check.
 REGISTRY_HOSTS = tuple(
     (left + right).encode()
     for left, right in (
@@ -42,7 +42,7 @@ def tracked(root: Path) -> list[Path]:
 
 
 def problems(root: Path, files: list[Path]) -> list[str]:
-    """Return one line per problem."""
+    """Return one message for each oversized file and each registry host name found."""
     found: list[str] = []
     for file in files:
         if not file.is_file():

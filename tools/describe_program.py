@@ -1,6 +1,6 @@
-"""Write down what the program offers: `describe_program.py COMMIT` makes `tests/data/offers/COMMIT.json`.
+"""Record a release's public interface: `describe_program.py COMMIT` writes `tests/data/offers/COMMIT.json`.
 
-`tests/unit/project/test_offers.py` compares the files with today's program. Run this tool once for each release.
+`tests/unit/project/test_offers.py` compares these files with the current code. Run this tool once per release.
 """
 
 from __future__ import annotations
@@ -24,9 +24,10 @@ from earlier_release import python_of
 
 ROOT = Path(__file__).parents[1]
 FOLDER = ROOT / "tests" / "data" / "offers"
-_DEPTH = 6  # of the fields of an answer
+_DEPTH = 6  # nesting depth of response fields
 
-# Commands with --json, one after the other, on one home. TASK is the newest task. Some are wrong on purpose.
+# Commands that run in order, with --json, on one state directory. TASK is replaced by the latest task ID. Some are
+# invalid on purpose.
 SCRIPT = """
 cluster create films --driver sim --image opensearch:2.19.4 --nodes 3 --zones a,b,c --data 10MiB --speed 5000
 cluster create films --driver sim --image opensearch:2.19.4
@@ -120,8 +121,8 @@ compare blog --to 3.4 --fail-on application
 
 
 def described() -> dict[str, Any]:
-    """Return what the program offers that this process can import."""
-    settings = import_module("shardlift.service.service").Settings  # each release has it there
+    """Return the public interface of the Shardlift release that this process imports."""
+    settings = import_module("shardlift.service.service").Settings  # importable from here in every release
     run = import_module("shardlift.cli.main").run
     settings = {name: _plain(field.default) for name, field in settings.model_fields.items()}
     return {"commands": commands(), "settings": settings, "answers": answers(run), **served()}
@@ -131,7 +132,7 @@ def described() -> dict[str, Any]:
 
 
 def commands() -> dict[str, dict[str, Any]]:
-    """Return the parameters of each command, by its words."""
+    """Return the parameters of each command, keyed by its full name."""
     from typer.main import get_command  # noqa: PLC0415 - `main` runs without it
 
     main = import_module("shardlift.cli.main")
@@ -165,17 +166,17 @@ def _parameter(found: Any) -> dict[str, Any]:
 
 
 def _choices(annotation: object) -> list[Any]:
-    """Return the values of an enumeration, also of one inside a list or an optional type."""
+    """Return the values of an enum type, even if it is nested in a list or an optional type."""
     if isinstance(annotation, type) and issubclass(annotation, Enum):
         return [_plain(one) for one in annotation]
     return [value for one in get_args(annotation) for value in _choices(one)]
 
 
-# ---- answers of commands ---------------------------------------------------------------------------------------------
+# ---- command output --------------------------------------------------------------------------------------------------
 
 
 def answers(run: Callable[[Sequence[str]], int]) -> dict[str, dict[str, Any]]:
-    """Run the script on a home of its own, and return the exit code and the fields of each answer."""
+    """Run `SCRIPT` in a temporary state directory, and return each command's exit code and JSON fields."""
     found: dict[str, dict[str, Any]] = {}
     task = "none"
     before = dict(os.environ)
@@ -187,7 +188,7 @@ def answers(run: Callable[[Sequence[str]], int]) -> dict[str, dict[str, Any]]:
             for line in SCRIPT.strip().splitlines():
                 code, document = _run(run, [task if word == "TASK" else word for word in line.split()])
                 if line.startswith("upgrade"):
-                    begun = document.get("hops", [document])[0]  # a path begins with its first hop
+                    begun = document.get("hops", [document])[0]  # for an upgrade path, use its first hop
                     task = begun.get("task_id") or task
                 found[line] = {"code": code, "fields": sorted(fields(document))}
         finally:
@@ -225,8 +226,8 @@ def _below_field(value: object) -> set[str]:
 
 
 def served() -> dict[str, Any]:
-    """Return the routes, with what they take and answer, and the signatures of `shardlift.testing`."""
-    from shardlift import testing  # noqa: PLC0415 - of the commit
+    """Return the API routes with their parameters and response fields, and the signatures of `shardlift.testing`."""
+    from shardlift import testing  # noqa: PLC0415 - from the release being described
 
     with testing.emulator() as running, urllib.request.urlopen(f"{running.url}/openapi.json") as answer:  # noqa: S310
         document = json.load(answer)
@@ -249,7 +250,7 @@ def _parameters(function: Callable[..., object]) -> list[str]:
 
 
 def _route(document: Mapping[str, Any], operation: Mapping[str, Any]) -> dict[str, list[str]]:
-    """Return the names of what the call takes, with `!` if it is required, and the fields of its answer."""
+    """Return a route's parameter names and response fields. Required parameters are marked with `!`."""
     takes = [f"{one['name']}{'!' * one.get('required', False)}" for one in operation.get("parameters", ())]
     body = _resolved(document, _schema(operation.get("requestBody", {})))
     takes += [f"{name}{'!' * (name in body.get('required', ()))}" for name in body.get("properties", ())]
@@ -290,7 +291,7 @@ def _plain(value: object) -> Any:
 
 
 def main(commit: str) -> None:
-    """Describe the program of this commit in a process of its own."""
+    """Record the interface of the given commit, by running its code in a subprocess."""
     code = "import describe_program, json; print(json.dumps(describe_program.described()))"
     environment = {**os.environ, "PYTHONPATH": str(ROOT / "tools")}
     ran = subprocess.run([python_of(commit), "-c", code], env=environment, check=True, stdout=subprocess.PIPE)

@@ -1,6 +1,7 @@
-"""Install an earlier release with the packages that it had pinned: `earlier_release.py COMMIT` prints its folder.
+"""Install an earlier release with its pinned dependencies: `earlier_release.py COMMIT` prints its directory.
 
-The folder has the files of that commit, and its program in `.venv`. Today's packages would not run it.
+The directory contains a checkout of that commit and its own `.venv`, because the release may not run with the current
+dependencies.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ ROOT = Path(__file__).parents[1]
 
 
 def installed(commit: str) -> Path:
-    """Return the folder of the release. The first call makes it."""
+    """Install the release unless it is already cached, and return its directory."""
     tree = ROOT / ".cache" / "releases" / commit
     if not (tree / ".venv" / "bin" / "shardlift").exists():
         shutil.rmtree(tree, ignore_errors=True)
@@ -28,7 +29,7 @@ def installed(commit: str) -> Path:
 
 
 def python_of(commit: str) -> str:
-    """Return a Python that imports Shardlift as it was at this commit."""
+    """Return the path of a Python interpreter that has the given commit of Shardlift installed."""
     return str(installed(commit) / ".venv" / "bin" / "python")
 
 

@@ -1,9 +1,9 @@
-"""Find out which settings each release knows: `PYTHONPATH=. engine_settings.py` writes tests/data/settings.json.
+"""Record the settings that each release supports: `PYTHONPATH=. engine_settings.py` writes tests/data/settings.json.
 
-It reads the names that the engine's jars declare, X-Pack's included, and asks one real node of each line about all
-names of that release and of the earlier ones. `tests/unit/releases/test_removed_settings.py` then compares the answers
-with `releases/removed_settings.toml`. It needs a JDK. The answers of a release stay in `.cache/settings`, so a second
-run asks only new releases.
+The tool reads the setting names that the engine's JARs declare, including X-Pack's. It then probes one real node of
+each minor version with all names from that release and earlier ones. `tests/unit/releases/test_removed_settings.py`
+compares the results with `releases/removed_settings.toml`. Requires a JDK. Results are cached in `.cache/settings`, so
+a second run only probes new releases.
 """
 
 from __future__ import annotations
@@ -31,21 +31,21 @@ from tests.support.engine.cluster import real_cluster, shared_images
 ROOT = Path(__file__).parents[1]
 _CACHE = ROOT / ".cache" / "settings"
 _RESULT = ROOT / "tests" / "data" / "settings.json"
-_FORK = Version(7, 10, 2)  # the last release of Elasticsearch from which a node can go to OpenSearch
+_FORK = Version(7, 10, 2)  # the last Elasticsearch release that can be upgraded to OpenSearch
 
 _X_PACK_NEEDS = (
     ("org.apache.httpcomponents", "httpclient", "4.5.14"),
     ("org.apache.httpcomponents", "httpcore", "4.4.16"),
     ("com.unboundid", "unboundid-ldapsdk", "4.0.8"),
 )
-# X-Pack's core declares these for modules that the archives lack, so their nodes refuse them.
+# X-Pack core declares these settings for modules that the archives lack, so the nodes reject them.
 _X_PACK = ("xpack.", "ccr.", "slm.", "index.lifecycle.", "indices.lifecycle.", "async_search.")
 
 T = TypeVar("T")
 
 
 def releases() -> list[Image]:
-    """Return the newest release of each line in the catalogue, in the order of upgrades."""
+    """Return the latest release of each minor version in the catalog, in upgrade order."""
     images = sorted(Catalogue(shared_images()).all(), key=lambda image: (image.engine, image.version))
     return list({(image.engine, image.version.major, image.version.minor): image for image in images}.values())
 
@@ -57,9 +57,9 @@ def precedes(earlier: Image, later: Image) -> bool:
 
 
 def declared(image: Image) -> dict[str, int]:
-    """Return the names in the jars of this release. `*` stands for a part that the operator chooses.
+    """Return the setting names declared in a release's JARs. `*` stands for a user-defined part.
 
-    Each has the major version from which only old indices may have the setting, or 0.
+    Each name maps to the major version from which only old indices may have the setting, or to 0.
     """
     store = ImageStore(shared_images())
     store.pull(image)
@@ -81,7 +81,7 @@ def declared(image: Image) -> dict[str, int]:
 
 
 def knows(node: httpx.Client, name: str) -> bool:
-    """Return whether the node knows the setting. It may well refuse the value, or to change it while it runs."""
+    """Return whether the node recognizes a setting, even if it rejects the value or a dynamic update."""
     key = name.replace("*", "x")
     if name.startswith("index."):
         answer = node.put("/_template/asked", json={"index_patterns": ["asked"], "settings": {key: "1"}})
@@ -90,11 +90,11 @@ def knows(node: httpx.Client, name: str) -> bool:
 
 
 def answers_of(url: str, given: Iterable[str], names: set[str]) -> dict[str, list[str]]:
-    """Return the names that the node `knows`, and the settings that it `adds` to the `given` ones."""
+    """Return the settings that a node recognizes (`knows`), and those it sets without being configured to (`adds`)."""
     with httpx.Client(base_url=url, timeout=120, trust_env=False) as node:
         (own,) = node.get("/_nodes/settings?flat_settings=true").json()["nodes"].values()
         listed = node.get("/_cluster/settings?include_defaults=true&flat_settings=true").json()["defaults"]
-        # The list also has the values of this node, such as node.attr.zone. Of those we have the pattern.
+        # The defaults include node-specific keys, such as node.attr.zone, which a pattern already covers.
         listed = {name for name in listed if name in names or name not in own["settings"]}
         known = listed | {name for name in names - listed if knows(node, name)}
     return {"knows": sorted(known), "adds": sorted(own["settings"].keys() - set(given))}
@@ -116,7 +116,7 @@ def kept(name: str, find: Callable[[], T]) -> T:
 
 
 def grouped(names: Mapping[Image, Iterable[str]]) -> dict[str, list[str]]:
-    """Return the names under the list of the releases that have them, which is far shorter."""
+    """Group setting names by the set of releases that have them, which makes the output much shorter."""
     releases_of: dict[str, list[str]] = defaultdict(list)
     for image, own in names.items():
         for name in own:
@@ -144,9 +144,9 @@ def main() -> None:
         earlier = {name for one in known if precedes(one, image) for name in known[one] | unasked[one]}
         names, retired, answers = examine(image, earlier)
         known[image] = set(answers["knows"]) - retired
-        added[image.reference] = sorted(set(answers["adds"]) - BOOTSTRAP)  # the first start got it as an option
+        added[image.reference] = sorted(set(answers["adds"]) - BOOTSTRAP)  # passed as an option on first start
         unasked[image] = {name for name in names - known[image] - retired if name.startswith(_X_PACK)}
-        if "xpack.security.enabled" in known[image]:  # the archive has the realms, so the node's answer counts
+        if "xpack.security.enabled" in known[image]:  # the archive includes the realms, so the probe is reliable
             unasked[image] = {name for name in unasked[image] if not name.startswith("xpack.security.authc.realms.")}
         print(f"{image.reference} knows {len(known[image])} settings, and declares {len(unasked[image])}", flush=True)
     result = {"adds": added, "knows": grouped(known), "declares": grouped(unasked)}

@@ -1,8 +1,8 @@
-"""Keep a home of an earlier release: `make_old_home.py COMMIT` makes `tests/data/homes/COMMIT.tar.xz`.
+"""Record an earlier release's state directory: `make_old_home.py COMMIT` writes `tests/data/homes/COMMIT.tar.xz`.
 
-Its processes were killed in the middle of their work. `make` says which cluster is in which state, and
-`tests/flows/store/test_earlier_homes.py` continues each with today's program. The clusters exist only in that file, so
-its keys protect nothing.
+The release's processes are killed in the middle of their work. `populate_state_dir` defines the state of each cluster,
+and `tests/flows/store/test_earlier_homes.py` resumes each one with the current code. The clusters exist only in the
+archive, so its keys are not sensitive.
 """
 
 from __future__ import annotations
@@ -29,12 +29,12 @@ FOLDER = ROOT / "tests" / "data" / "homes"
 _STRATEGIES = ("auto", "in_place", "drain", "surge")
 _LIMIT_S = 300
 _OS_1, _OS_2, _OS_3 = "opensearch:1.3.20", "opensearch:2.19.4", "opensearch:3.4.0"
-_TWO_HOPS = f"--via {_OS_1} --to {_OS_2} --yes"  # from Elasticsearch 7.10, whose indices fit both
-_UNDER_WAY = 6  # tasks: the strategies, a second hop, and the first of a group
-_STEPS = 26  # of one cluster: then the third of its nodes begins
+_TWO_HOPS = f"--via {_OS_1} --to {_OS_2} --yes"  # from Elasticsearch 7.10, whose indices both versions can read
+_UNDER_WAY = 6  # one task per strategy, a second hop, and the first task of a group
+_STEPS = 26  # finished sub-steps after which a cluster's third node starts
 _DONE = """SELECT count(*) FROM step JOIN task ON task.id = step.task_id
 WHERE step.status = 'SUCCESS' AND task.status = 'RUNNING' GROUP BY task_id"""
-# Only the page begins a group, with this call.
+# Only the web UI can start a group upgrade, so this script makes the same call.
 _GROUP = f"""
 import asyncio
 from dataclasses import replace
@@ -55,7 +55,7 @@ asyncio.run(queue())
 
 
 class Release:
-    """The program of this Python, on this home."""
+    """A runner for Shardlift commands with a given Python interpreter and state directory."""
 
     def __init__(self, python: str, home: Path) -> None:
         own = {name: value for name, value in os.environ.items() if not name.startswith("SHARDLIFT_")}
@@ -76,7 +76,7 @@ class Release:
         return str(self.ask(f"cluster create {name} --driver sim --image {image} --zones a,b,c {more}")["cluster_id"])
 
     def first_hop(self, name: str, options: str) -> None:
-        """Without a server, `task watch` begins no further hop."""
+        """Run only the first upgrade of an upgrade path. Without a server, `task watch` does not start the next."""
         self.ask(f"task watch {self.ask(f'upgrade {name} {options}')['hops'][0]['task_id']}")
 
     def kill(self, line: str, once: Callable[[], bool]) -> None:
@@ -99,13 +99,13 @@ class Release:
         return bool((self.ask(f"task show {name}")["waits"] or {}).get("kind") == "approval")
 
     def copies(self, cluster_id: str) -> Callable[[], bool]:
-        """Return whether the simulated cluster has begun to copy an index."""
+        """Return a function that reports whether the simulated cluster has started to copy an index."""
         (file,) = self._home.glob(f"*/{cluster_id}.json")
         return lambda: bool(json.loads(file.read_text())["world"]["reindexing"])
 
 
 def make(release: Release) -> None:
-    """Each cluster is named after its state."""
+    """Create clusters with interrupted or pending work. Each cluster is named after its state."""
     release.create("failed-hop", "elasticsearch:7.10.2")
     release.ask("fault add failed-hop step --order 7")
     release.ask(f"upgrade failed-hop {_TWO_HOPS} --watch", code=1)
@@ -122,7 +122,7 @@ def make(release: Release) -> None:
     release.create("group-2", _OS_2)
     release.python("-c", _GROUP)
     release.kill("serve --port 0", release.under_way)
-    # The rest comes afterwards, because a server would finish the indices, and look for the adopted cluster.
+    # The remaining clusters come last, because a server would finish the index rebuilds and poll the adopted cluster.
     large = "--data 1GiB --indices 1 --speed 200"
     copies = release.copies(release.create("half-built", _OS_1, large))
     release.ask(f"upgrade half-built --to {_OS_2} --watch")
@@ -140,7 +140,7 @@ def make(release: Release) -> None:
 
 
 def make_recoveries(release: Release) -> None:
-    """Leave rollback data, a rollback that failed with all nodes stopped, and a canary that waits for approval."""
+    """Create rollback data, a rollback that failed with all nodes stopped, and a canary awaiting approval."""
     for name in ("rollback-data", "failed-rollback"):
         release.create(name, _OS_2)
         release.ask(f"upgrade {name} --to {_OS_3} --downtime --watch")
@@ -152,7 +152,7 @@ def make_recoveries(release: Release) -> None:
 
 
 def make_snapshots(release: Release) -> None:
-    """Leave snapshots with saved cluster objects, in a repository that a rollback has made unsafe."""
+    """Create snapshots with saved cluster objects, in a repository that a rollback has made unsafe."""
     release.create("unsafe-repository", _OS_2)
     release.ask("snapshot create unsafe-repository --name older")
     release.ask(f"upgrade unsafe-repository --to {_OS_3} --downtime --watch")

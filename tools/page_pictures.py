@@ -1,4 +1,4 @@
-"""Take the pictures of the page for the documents: a real upgrade under load, and simulated clusters beside it."""
+"""Take the manual's web UI screenshots, using a real upgrade under load and several simulated clusters."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def take(site: Site, folder: Path) -> None:
     with sync_playwright() as playwright:
         browser = playwright.chromium.launch(executable_path=needs.chromium(), args=["--disable-dev-shm-usage"])
         page = signed_in(site, browser, "/clusters/demo")
-        page.wait_for_timeout(30_000)  # the level before the upgrade
+        page.wait_for_timeout(30_000)  # collect baseline metrics before the upgrade
         page.goto(f"{site.url}/clusters/demo/upgrade?image=opensearch:3.4.0&canary=yes&snapshot=yes")
         press(page, "Start the upgrade")
         see(page, "approval: the canary")

@@ -1,9 +1,9 @@
-"""Record what real nodes answer to Shardlift's requests, into tests/data/answers. `make test` replays it.
+"""Record the responses of real nodes to Shardlift's requests in tests/data/answers, for `make test` to replay.
 
-Run it as root after a request in `engine/` or a scene in `tests/support/answers/` has changed.
-Each release takes some minutes:
+Run this as root after changing a request in `engine/` or a scene in `tests/support/answers/`. Each release takes a few
+minutes.
 
-    PYTHONPATH=. .venv/bin/python tools/record_answers.py [opensearch:2.19.4 ...] [SCENE ...]
+Usage: PYTHONPATH=. .venv/bin/python tools/record_answers.py [opensearch:2.19.4 ...] [SCENE ...]
 """
 
 from __future__ import annotations

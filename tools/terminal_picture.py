@@ -1,6 +1,7 @@
-"""Film `shardlift upgrade --watch` on a simulated cluster, in a pseudo-terminal, and write it as an animated SVG.
+"""Record `shardlift upgrade --watch` on a simulated cluster in a pseudo-terminal, and save it as an animated SVG.
 
-The frames stand below each other, and a CSS animation moves them past the window. Without it, one of them stays.
+The frames are stacked vertically, and a CSS animation scrolls them through the viewport. Without animation, one still
+frame is shown.
 """
 
 from __future__ import annotations
@@ -29,13 +30,13 @@ STILL = r"(?=.*node 2 of 3)(?=.*Node start)(?=.*yellow)"
 COLUMNS = 84
 FRAME_S, READING_S, END_S, WHOLE_S = 0.25, 3.0, 4.0, 0.02
 CELL, LINE, EDGE = 8.4, 19, 16  # pixels
-COLOURS = {1: "#ff7b72", 2: "#56d364", 3: "#e3b341", 6: "#56b6e8"}  # by their numbers in ANSI
-# The glyphs of other characters may come from a font with another width, so each run gets its own place.
+COLOURS = {1: "#ff7b72", 2: "#56d364", 3: "#e3b341", 6: "#56b6e8"}  # by ANSI color number
+# Non-ASCII glyphs may come from a font with a different width, so each run of characters is positioned separately.
 RUN = re.compile(r"[!-~]+(?: [!-~]+)*|([^ -~])\1*")
 
 
 def film(home: Path) -> list[Text]:
-    """Return the screen at equal steps of time. A person reads the question, and approves."""
+    """Run the upgrade and return the screen at regular intervals. The prompt is approved after a short delay."""
     seen: list[tuple[float, int]] = []
     with terminal(UPGRADE.split(), home, columns=COLUMNS, rows=30) as person:
         answer = Timer(READING_S, person.type, ["y"])
@@ -45,7 +46,7 @@ def film(home: Path) -> list[Text]:
                 answer.start()
         if person.end():
             raise SystemExit(f"the upgrade has failed:\n{person.screen}")
-    whole = [one for one, after in pairwise(seen) if after[0] - one[0] > WHOLE_S] + seen[-1:]  # not half drawn
+    whole = [one for one, after in pairwise(seen) if after[0] - one[0] > WHOLE_S] + seen[-1:]  # skip partial redraws
     times = [at_s - whole[0][0] for at_s, _ in whole]
     ends = [whole[bisect_right(times, at * FRAME_S) - 1][1] for at in range(int((times[-1] + END_S) / FRAME_S))]
     prompt = f"\x1b[1m$ shardlift {UPGRADE}\x1b[0m\n"
@@ -67,7 +68,7 @@ def runs(line: Text) -> Iterator[str]:
 
 
 def picture(frames: Sequence[Text], still: int) -> str:
-    """Return the SVG. Each distinct line is in it once."""
+    """Render the frames as an animated SVG that stores each distinct line only once."""
     pages = [frame.split("\n") for frame in frames]
     width, height = round(COLUMNS * CELL) + 2 * EDGE, max(map(len, pages)) * LINE + 2 * EDGE
     lines: dict[str, int] = {}

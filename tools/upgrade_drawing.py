@@ -1,4 +1,4 @@
-"""Draw an upgrade for the manual: where the shard copies are at six moments of a simulated one."""
+"""Draw the manual's diagram of shard placement at six points in a simulated upgrade."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def chip(x: int, y: int, name: str, *, primary: bool) -> str:
 
 
 def moment(world: World, order: tuple[str, ...], number: int, title: str, detail: str) -> Iterator[str]:
-    """Yield one row: the nodes in the order of the plan, each with its started copies."""
+    """Yield the SVG for one row: the nodes in upgrade order, each with its started shard copies."""
     world.advance()
     y = 14 + number * _ROW
     yield f'<text x="16" y="{y + 22}">{title}</text><text class="small" x="16" y="{y + 40}">{detail}</text>'

@@ -1,6 +1,6 @@
-"""Run uv with the settings that this machine has for pip: `.venv/bin/python tools/uv.py pip install ...`.
+"""Run uv with this machine's pip configuration: `.venv/bin/python tools/uv.py pip install ...`.
 
-uv is much faster than pip, but reads none of pip's settings. The first call installs it into .cache/uv.
+uv is much faster than pip, but ignores pip's configuration. The first run installs it into .cache/uv.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ _FOLDER = ROOT / ".cache" / "uv"
 _PINNED = ROOT / "requirements" / "uv.txt"
 _PIP = (sys.executable, "-m", "pip", "--disable-pip-version-check", "--no-input")
 
-# By pip's option: the variable of uv, and what separates its values.
+# Maps each pip option to uv's environment variable and its value separator.
 _VARIABLES = {
     "index-url": ("UV_DEFAULT_INDEX", " "),
     "extra-index-url": ("UV_EXTRA_INDEX_URL", " "),
@@ -34,7 +34,7 @@ _VARIABLES = {
 
 
 def pip_settings(listing: str) -> dict[str, str]:
-    """Return the options that `pip config list` shows. Those of `pip install` win over those of all commands."""
+    """Parse the output of `pip config list`. Options for `pip install` override global ones."""
     found: dict[str, dict[str, str]] = {"global": {}, "install": {}, ":env:": {}}
     for line in listing.splitlines():
         name, _, value = line.partition("=")
@@ -45,12 +45,12 @@ def pip_settings(listing: str) -> dict[str, str]:
 
 
 def variables(settings: Mapping[str, str], environment: Mapping[str, str]) -> dict[str, str]:
-    """Return the environment for uv. What the user has set for uv itself wins."""
-    # pip takes each package from any index, and trusts the authorities of the system.
+    """Translate pip's settings into environment variables for uv. Existing `UV_*` variables take precedence."""
+    # Like pip, take each package from any index and trust the system's CAs.
     found = {"UV_INDEX_STRATEGY": "unsafe-best-match", "UV_SYSTEM_CERTS": "true"}
     for option, (variable, separator) in _VARIABLES.items():
         values = settings.get(option, "").split()
-        if option == "find-links":  # a missing folder is an error for uv, and none for pip
+        if option == "find-links":  # pip ignores a missing directory, but uv fails
             values = [value for value in values if "://" in value or Path(value).exists()]
         if values:
             found[variable] = separator.join(values)
@@ -59,7 +59,7 @@ def variables(settings: Mapping[str, str], environment: Mapping[str, str]) -> di
 
 
 def install() -> Path:
-    """Install the pinned uv if it is missing, and return its program."""
+    """Install the pinned version of uv if necessary, and return the path of its executable."""
     program, stamp = _FOLDER / "bin" / "uv", _FOLDER / _PINNED.name
     if not stamp.exists() or stamp.read_bytes() != _PINNED.read_bytes():
         shutil.rmtree(_FOLDER, ignore_errors=True)

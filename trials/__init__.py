@@ -1,1 +1,1 @@
-"""Seeded upgrades of simulated clusters under faults, with the invariants that must always hold."""
+"""Seeded upgrades of simulated clusters with injected faults, and the invariants that must always hold."""

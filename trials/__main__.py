@@ -1,4 +1,4 @@
-"""`python -m trials` runs many seeds on all cores, or one with its transcript. `make sim` calls it."""
+"""Command-line entry point for `make sim`: run many seeds in parallel, or one seed with its transcript."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _RANDOM_ID = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 
 
 def main(argv: list[str] | None = None) -> int:
-    """Return 0 if every trial kept the invariants, 1 if one did not, and 2 for wrong options."""
+    """Run the trials. The exit code is 0 on success, 1 if an invariant was violated, and 2 for invalid options."""
     options = _options(argv)
     silence()
     if options.seed is not None:
@@ -52,8 +52,8 @@ def _positive(text: str) -> int:
 
 @contextmanager
 def _home() -> Iterator[Path]:
-    """Make a temporary folder, in memory if the machine has one."""
-    memory = Path("/dev/shm")  # noqa: S108  (a private folder is made in it)
+    """Yield a temporary directory, on an in-memory file system if available."""
+    memory = Path("/dev/shm")  # noqa: S108  (a private directory is created in it)
     with tempfile.TemporaryDirectory(prefix="shardlift-sim-", dir=memory if memory.is_dir() else None) as home:
         yield Path(home)
 

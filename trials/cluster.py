@@ -1,4 +1,4 @@
-"""The cluster of a scenario: Shardlift's record of it, and the simulated cluster."""
+"""Builders for a scenario's cluster record and its simulated cluster."""
 
 from __future__ import annotations
 
@@ -23,8 +23,8 @@ IMAGES = (OLD, TARGET)
 
 
 def model_cluster(scenario: Scenario, now: Callable[[], datetime], image: Image = OLD) -> Cluster:
-    """Return Shardlift's record. Its ids come from the seed, so that a trial can be repeated exactly."""
-    dice = random.Random(scenario.seed ^ 0x1D5)  # noqa: S311  (repeatable on purpose)
+    """Build the cluster record for a scenario. IDs are derived from the seed, so that trials are reproducible."""
+    dice = random.Random(scenario.seed ^ 0x1D5)  # noqa: S311  (seeded for reproducibility)
     cluster_id = _id(dice)
     nodes = tuple(
         Node(
@@ -59,7 +59,7 @@ def model_cluster(scenario: Scenario, now: Callable[[], datetime], image: Image 
 
 
 def simulated(scenario: Scenario, cluster: Cluster, clock: Clock) -> World:
-    """Return the simulated cluster. It is green and stable, and has the settings of its operators."""
+    """Build a green, stable simulated cluster with the scenario's indices and cluster settings."""
     specs = [
         IndexSpec(
             name=drawn.name,

@@ -1,4 +1,4 @@
-"""Causes the faults of a scenario, each at its time, and ends them."""
+"""Injection of a scenario's faults, each at its scheduled time and for its duration."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ PIN = "index.routing.allocation.require._name"
 
 
 class Stage(Protocol):
-    """What faults can change."""
+    """The parts of a trial that injected faults can affect."""
 
     world: World
     clock: VirtualClock
@@ -35,7 +35,7 @@ class Stage(Protocol):
 
 
 async def cause(stage: Stage, fault: Fault) -> None:
-    """Cause the fault, and wait until it is over. It does nothing if its index or node no longer exists."""
+    """Inject a fault and wait until it ends. Do nothing if its index or node no longer exists."""
     stage.invariants.fault(f"{fault.kind} {fault.where} {fault.value}".rstrip())
     try:
         await _CAUSES[fault.kind](stage, fault)
@@ -54,7 +54,7 @@ async def _node_dies(stage: Stage, fault: Fault) -> None:
 
 
 async def _host_dies(stage: Stage, fault: Fault) -> None:
-    """The host is back after a while. With the value `starts`, its service manager then starts the node."""
+    """Take a host down temporarily. If the fault's value is `starts`, start the node when the host is back."""
     stage.invariants.faulted.add(fault.where)
     stage.world.kill_host(fault.where)
     await stage.clock.sleep(fault.for_s)
@@ -66,7 +66,7 @@ async def _host_dies(stage: Stage, fault: Fault) -> None:
 
 
 async def _person_starts(stage: Stage, fault: Fault) -> None:
-    """A person starts one stopped node, or all. With the value `briefly`, they stop them again."""
+    """Simulate an operator who starts one or all stopped nodes. If the value is `briefly`, stop them again."""
     world = stage.world
     world.advance()
     nodes = [one for one in world.nodes.values() if fault.where in {"", one.name} and one.reachable and not one.pid]
@@ -88,7 +88,7 @@ async def _kept_tree_damaged(stage: Stage, fault: Fault) -> None:
 
 
 async def _node_comes_back_alone(stage: Stage, fault: Fault) -> None:
-    """The node has lost its configuration, and forms a cluster of its own until a person repairs it."""
+    """Restart a node without its configuration, so that it forms its own cluster until the fault ends."""
     stage.invariants.faulted.add(fault.where)
     node = stage.world.nodes[fault.where]
     node.stray = True
@@ -100,7 +100,7 @@ async def _node_comes_back_alone(stage: Stage, fault: Fault) -> None:
 
 
 def _restart(stage: Stage, name: str) -> None:
-    """Restart the node if it runs. Otherwise Shardlift works on it, and starts it."""
+    """Restart the node if it is running. A stopped node is being worked on, and Shardlift will start it."""
     node = stage.world.nodes[name]
     if node.pid is not None:
         stage.world.kill_node(name)
@@ -140,7 +140,7 @@ async def _cluster_busy(stage: Stage, fault: Fault) -> None:
 
 
 async def _frozen(stage: Stage, fault: Fault) -> None:
-    """Freeze the newest control plane, start another one beside it, and let the first continue later."""
+    """Freeze the newest control plane process, start a second one, and resume the first when the fault ends."""
     frozen = stage.processes[-1] if stage.processes else None
     if frozen is None or not frozen.alive:
         return
@@ -174,7 +174,7 @@ async def _index_created(stage: Stage, fault: Fault) -> None:
 
 
 async def _create_indices(stage: Stage, fault: Fault, *, replicas: int, every_s: float) -> None:
-    """A policy creates indices at regular intervals, so some come while a sub-step waits."""
+    """Create indices at regular intervals like a lifecycle policy, so that some appear while a sub-step waits."""
     for number in range(int(fault.for_s / every_s)):
         name = f"{fault.where}-{number}"
         stage.invariants.created[name] = stage.clock.elapsed_s()
@@ -183,7 +183,10 @@ async def _create_indices(stage: Stage, fault: Fault, *, replicas: int, every_s:
 
 
 async def _index_pinned(stage: Stage, fault: Fault) -> None:
-    """As a shrink does first. The index stays green, but most of its copies would not return after a stop."""
+    """Pin an index to one node, as the first step of a shrink does.
+
+    The index stays green, but most of its copies would not be reassigned after a node stop.
+    """
     stage.world.put_index_setting(fault.where, PIN, fault.value)
     await stage.clock.sleep(fault.for_s)
     stage.invariants.note(f"{fault.where} is pinned no longer")
@@ -226,7 +229,7 @@ _CAUSES: dict[str, Callable[[Stage, Fault], Awaitable[None]]] = {
 
 
 async def cause_all(stage: Stage, faults: tuple[Fault, ...]) -> None:
-    """Cause all faults, each at its time. Several may be active at once."""
+    """Inject each fault at its scheduled time. Faults can overlap."""
     async with asyncio.TaskGroup() as group:
         for fault in faults:
             group.create_task(_at_its_time(stage, fault))

@@ -1,4 +1,4 @@
-"""Lets calls to the simulated cluster fail, and kills control planes before or after a call."""
+"""An interceptor that fails calls to the simulated cluster, and kills the calling process before or after them."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _HOST = "host."
 
 
 class TrialInterceptor:
-    """The interceptor of one process. `busy_until_s`: until then, the cluster answers all calls with 429 or 503."""
+    """The fault-injecting interceptor of one process. Until `busy_until_s`, all engine calls return 429 or 503."""
 
     def __init__(self, process: Process, invariants: Invariants, dice: random.Random, rest: Rest) -> None:
         self._process = process
@@ -27,7 +27,10 @@ class TrialInterceptor:
         self._answer_lost = False
 
     async def before(self, call: str, where: str, *, effect: bool) -> None:
-        """Never sleep before an effect: no time may pass between the check of the lease and the effect."""
+        """Inject failures before a call, and check the invariants if it has a side effect.
+
+        Never sleep before a side effect: no time may pass between the lease check and the effect.
+        """
         self._alive()
         if effect:
             self._process.point(f"before {call} {where}")

@@ -1,6 +1,7 @@
-"""Checks the invariants before every effect and at the end of a trial, and writes its transcript.
+"""The trial transcript, and the invariants that are checked before every side effect and at the end.
 
-`paths.invariants` adds those of several hops. `way_back.invariants` adds the exceptions and rules of a downtime.
+`paths.invariants` adds those for upgrade paths. `way_back.invariants` adds the rules and exceptions for full-cluster
+restarts.
 """
 
 from __future__ import annotations
@@ -18,21 +19,24 @@ from shardlift.simulator.world import World
 from trials.process import Process
 from trials.time import VirtualClock
 
-# For so long after a fault, the cluster may still report the state before it.
+# For this long after a fault, the cluster may still report its previous state.
 _UNKNOWABLE_S = 12.0
-# The time between the last check and SIGTERM. No engine can stop a node only if nothing has changed since.
+# The time between the last check and SIGTERM. No engine can check and stop a node atomically.
 _JUST_NOW_S = 0.5
 _LEFT = "has left the cluster"
-# How many master-eligible nodes must stay when several stop together. One of them may fail, and two are a majority.
+# The number of master-eligible nodes that must remain when several stop together. If one fails, two are a majority.
 _STAY_MIN = 3
 _LINES_MAX = 20_000
 
 
 @dataclass(slots=True)
 class Invariants:
-    """`violations`: a trial ends at the first. `faulted`: nodes that a fault stopped. `created`: when, by new index.
+    """The invariant checker and transcript of a trial.
 
-    `replaced_masters`: masters that a temporary master replaces. Each may stop only while three others vote.
+    `violations`: the trial ends at the first one.
+    `faulted`: nodes that a fault has stopped.
+    `created`: the creation time of each new index.
+    `replaced_masters`: masters that a temporary master stands in for. Each may stop only while three others can vote.
     """
 
     world: World
@@ -57,7 +61,7 @@ class Invariants:
             self.lines.append(f"{self.clock.elapsed_s():9.2f} {line}")
 
     def fault(self, line: str) -> None:
-        """Log a fault, and forgive unsafe effects in the next seconds, because Shardlift cannot know of it yet."""
+        """Log a fault, and tolerate unsafe actions for a few seconds, because Shardlift cannot detect it yet."""
         self.fault_at_s = self.clock.elapsed_s()
         self.note(f"FAULT {line}")
 
@@ -67,23 +71,23 @@ class Invariants:
         self.on_violation()
 
     def stored(self, statement: str) -> Any:
-        """Return the first row that the database has at this moment, None if there is none."""
+        """Run a query on the trial's database and return the first row, or None."""
         if self._reader is None:
             self._reader = sqlite3.connect(f"file:{self.database}?mode=ro", uri=True)
         return next(iter(self._reader.execute(statement).fetchall()), None)
 
     def planned(self, plan: Plan) -> None:
-        """Learn which nodes of the new task may be away together."""
+        """Record which nodes the new task may take down at the same time."""
         self.batches = tuple(
             frozenset(name for node in batch for name in (node.name, node.spare if node.takes_over else None) if name)
             for batch in plan.batches
         )
         self.replaced_masters = frozenset(node.name for node in plan.nodes if node.has_temporary_master)
 
-    # before and after each effect
+    # Checks before and after each side effect
 
     def effect(self, process: Process, call: str, where: str) -> None:
-        """Check that the process holds the lease, and that the effect is safe now."""
+        """Check that the process holds the lease and that its next side effect is safe."""
         self._only_actor(process, call, where)
         if call == "host.stop":
             self._may_stop(where)
@@ -96,14 +100,14 @@ class Invariants:
         self.note(f"  did {call} {where}".rstrip())
 
     def _only_actor(self, process: Process, call: str, where: str) -> None:
-        """Invariant 2: the process holds the cluster lease."""
+        """Check that the process holds the cluster lease (invariant 2)."""
         row = self.stored("SELECT lease_owner FROM cluster")
         owner = row[0] if row else None
         if owner != process.name:
             self.violated(f"{process.name} does {call} {where}, but {owner} holds the lease")
 
     def _may_stop(self, name: str) -> None:
-        """Invariant 1: every shard keeps a started copy, and the other nodes keep a majority of votes."""
+        """Check that stopping a node leaves a started copy of every shard and a voting majority (invariant 1)."""
         now_s = self.clock.elapsed_s()
         if now_s - self.fault_at_s < _UNKNOWABLE_S or now_s - self.left_at_s < _JUST_NOW_S:
             return
@@ -126,9 +130,9 @@ class Invariants:
         self._votes_stay(name, together)
 
     def _votes_stay(self, name: str, together: frozenset[str]) -> None:
-        """Count no votes of the whole batch, because its nodes stop at the same moment.
+        """Check that a quorum remains without the whole batch, whose nodes stop at the same time.
 
-        If several master-eligible nodes stop together, three others must stay.
+        If several master-eligible nodes stop together, three others must remain.
         """
         world = self.world
         if not world.quorum_without(together):
@@ -145,22 +149,22 @@ class Invariants:
             self.violated(f"the extra node {name} is stopped while it votes or is the elected master")
 
     def _may_discard(self, name: str) -> None:
-        """Allow deletion of the old data only if no acknowledged write is in it alone."""
+        """Check that a node's old data does not hold the only copy of an acknowledged write."""
         lost = self.world.lost(without=name)
         if lost:
             self.violated(f"the old data of {name} is deleted while acknowledged writes are missing: {some(lost)}")
 
-    # after each event
+    # Event handling
 
     def after_event(self, line: str) -> None:
         self.note(line)
         if line.endswith(_LEFT):
             self.left_at_s = self.clock.elapsed_s()
 
-    # at the end
+    # Final checks
 
     def judge(self, task: Task) -> None:
-        """Check everything that must hold once the task has ended and all clean-up is done."""
+        """Check everything that must hold once the task has ended and cleanup is complete."""
         world = self.world
         lost = world.lost()
         if lost:
@@ -186,7 +190,7 @@ class Invariants:
             self._none_left_down()
 
     def _none_left_down(self) -> None:
-        """After an abort, no node may be down, except those that a fault stopped."""
+        """Check that no node is down after an abort, except those that a fault stopped."""
         down = {node.name for node in self.world.nodes.values() if node.pid is None} - self.faulted
         if down:
             self.violated(f"the task was aborted and leaves {', '.join(sorted(down))} down")
@@ -217,7 +221,7 @@ class Invariants:
 
 
 def others(world: World, copy: Copy, name: str) -> bool:
-    """Whether another node serves a copy of the same shard."""
+    """Return whether another node serves a copy of the same shard."""
     return any(other.serving and other.node != name for other in world.group(copy.group))
 
 

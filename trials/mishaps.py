@@ -1,4 +1,7 @@
-"""Trials whose faults follow events. Their operator sends each request to a process, so faults also hit requests."""
+"""Trials in which faults are triggered by events.
+
+The simulated operator sends each request to a process, so faults affect requests too.
+"""
 
 from __future__ import annotations
 
@@ -22,11 +25,14 @@ from trials.trial import Trial
 T = TypeVar("T")
 
 _ANSWER_S = 1800.0
-_REST_S = 3.0  # of the runner; its looks for work would take a fifth of a trial
+_REST_S = 3.0  # with the default, the runner's polling would take a fifth of a trial's time
 
 
 class MishapTrial(Trial, ABC):
-    """Counts the commits and effects of all processes, and causes each mishap at its point. `loops`: what they run."""
+    """A trial that counts the commits and side effects of all processes, and injects faults at given counts.
+
+    `loops`: the background loops that each process runs.
+    """
 
     loops = Loops.RUNNER
 
@@ -35,7 +41,7 @@ class MishapTrial(Trial, ABC):
     ) -> None:
         super().__init__(scenario, home, template, images)
         self._waiting = list(mishaps)
-        if any(one.fault.kind == OUTAGE for one in self._waiting):  # it outlasts a lease, as with default settings
+        if any(one.fault.kind == OUTAGE for one in self._waiting):  # outlasts a lease, as with the default settings
             self.settings = self.settings.model_copy(update={"cluster_lease_s": 12, "cluster_lease_renew_s": 4})
         self._outage = Outage(self.clock)
         self._armed: list[tuple[int, Fault]] = []
@@ -43,25 +49,24 @@ class MishapTrial(Trial, ABC):
 
     @abstractmethod
     def _committed(self) -> str:
-        """Check what a process has committed, and return the name of this event. Empty if it has none."""
+        """Check what a process has committed, and return the event's name, or an empty string if it has none."""
 
     @abstractmethod
     async def _happen(self, fault: Fault) -> None:
-        """Cause a fault that hits neither a process nor the database, or send the request that it names."""
+        """Inject a cluster or host fault, or send the operator request that the fault names."""
 
     def _failed(self, what: str, why: str) -> None:
-        """Learn that Shardlift has refused a request."""
+        """Record that a request was refused or has failed."""
         self.invariants.note(f"FAILED {what}: {why}")
 
     def _journaled(self, event: Event) -> str:
-        """Return the name of the event that a sub-step has ended."""
+        """Return the event name for the end of a sub-step."""
         return f"sub-step {event.order}"
 
     def _hops(self) -> int:
-        """Return how many hops have begun."""
         return 0
 
-    # control planes
+    # Control plane processes
 
     def spawn(self, *, reap: bool) -> Process:
         name = f"{'serve' if reap else 'worker'}:{len(self.processes)}"
@@ -82,14 +87,14 @@ class MishapTrial(Trial, ABC):
         if not work.cancelled() and not isinstance(work.exception(), KilledError):
             self.invariants.violated(f"a process ends by itself: {work.exception()!r}")
 
-    # faults
+    # Fault injection
 
     def _at_point(self, process: Process, what: str) -> None:
         self._points += 1
         self._event(process, self._committed() if what == "commit" else what.split()[1])
 
     def _event(self, process: Process, event: str) -> None:
-        """Begin to count for the mishaps that wait for this event, and cause those whose point has come."""
+        """Start the countdown of the faults that wait for this event, and inject those that are due."""
 
         def follows(one: Mishap) -> bool:
             return one.after == event and one.hops <= self._hops()
@@ -110,7 +115,7 @@ class MishapTrial(Trial, ABC):
 
     def _cause(self, process: Process, fault: Fault) -> None:
         if fault.kind == "killed":
-            if process.name.startswith("worker") and process.alive:  # nobody starts it again
+            if process.name.startswith("worker") and process.alive:  # workers are not restarted
                 self.invariants.note(f"KILLED {process.name} at its point {process.points}: {process.last_point}")
             self.down_s = fault.for_s
             process.kill()
@@ -124,7 +129,7 @@ class MishapTrial(Trial, ABC):
             self._meanwhile(self._happen(fault))
 
     async def _freeze(self, process: Process, for_s: float) -> None:
-        """Freeze the process. Another one runs beside it from then on."""
+        """Freeze a process temporarily. If no other process is running, start one, which keeps running afterward."""
         process.freeze()
         self.invariants.note(f"FAULT {process.name} is frozen")
         if not any(one.alive and one.thawed is None for one in self.processes):
@@ -133,10 +138,10 @@ class MishapTrial(Trial, ABC):
         self.invariants.note(f"{process.name} wakes up")
         process.thaw()
 
-    # requests
+    # Operator requests
 
     async def _ask(self, name: str, request: Callable[[Service], Awaitable[T]]) -> T | None:
-        """Send a request to some process. Return its answer, None if it has refused or died."""
+        """Send a request to a random process. Return the response, or None if it was refused or the process died."""
         while not (listening := [one for one in self.processes if one.alive and one.listens and one.thawed is None]):
             await self.clock.sleep(1)
         process = self.dice.choice(listening)

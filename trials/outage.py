@@ -1,4 +1,4 @@
-"""A database that takes no write for a while. Reads go on, as they do with SQLite."""
+"""A simulated database outage that blocks writes. Reads continue, as they do with SQLite."""
 
 from __future__ import annotations
 
@@ -11,7 +11,11 @@ from shardlift.system.clock import Clock
 
 
 class Outage:
-    """`locked`: another program has the lock, so a write fails after SQLite's time limit. Otherwise it hangs."""
+    """A period during which the database accepts no writes.
+
+    If `locked` is set, another program holds the lock, and a write fails after SQLite's busy timeout. Otherwise it
+    hangs.
+    """
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -26,7 +30,7 @@ class Outage:
         self._until_s, self._locked = self._clock.elapsed_s() + for_s, locked
 
     def hold_up(self) -> None:
-        """Wait within a statement of SQLAlchemy until the database takes writes. Raises what SQLite would."""
+        """Block the current SQLAlchemy statement until the outage ends, or raise SQLite's lock timeout error."""
         left_s = self.left_s
         if self._locked and left_s > BUSY_TIMEOUT_S:
             await_only(self._clock.sleep(BUSY_TIMEOUT_S))

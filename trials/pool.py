@@ -1,4 +1,4 @@
-"""Runs trials on all cores, one at a time in each worker process."""
+"""A process pool that runs trials in parallel, one at a time per worker."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ _GARBAGE = 50_000
 def silence() -> None:
     """Turn off logs and warnings: the transcript has the same information."""
     structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.CRITICAL))
-    # Killed processes leave open connections, about which both would complain.
+    # Killed processes leave connections open, which both loggers would report.
     for name in ("asyncio", "sqlalchemy.pool"):
         logging.getLogger(name).setLevel(logging.CRITICAL + 1)
     warnings.filterwarnings("ignore", message="The garbage collector is trying to clean up non-checked-in connection")
@@ -38,7 +38,7 @@ def silence() -> None:
 
 def run_trial(seed: int, home: Path, template: Path) -> Verdict:
     """Run the scenario of one seed in virtual time. `template`: an empty database with the schema."""
-    random.seed(seed)  # the runner takes its jitter from there
+    random.seed(seed)  # the runner's jitter uses the global generator
 
     async def inside() -> Verdict:
         if seed >= FIRST_REVERT_SEED:
@@ -56,7 +56,7 @@ def run_trial(seed: int, home: Path, template: Path) -> Verdict:
 
 
 def trials(seeds: Iterable[int], home: Path, jobs: int) -> Iterator[Verdict]:
-    """Yield the verdicts in the order of the seeds. Raises BrokenProcessPool if a worker dies."""
+    """Run one trial per seed and yield the results in seed order. Raises BrokenProcessPool if a worker dies."""
     template = make_template(home)
     context = multiprocessing.get_context("spawn")
     with ProcessPoolExecutor(jobs, mp_context=context, initializer=_prepare) as pool:
@@ -66,4 +66,4 @@ def trials(seeds: Iterable[int], home: Path, jobs: int) -> Iterator[Verdict]:
 def _prepare() -> None:
     silence()
     gc.freeze()
-    gc.set_threshold(_GARBAGE)  # garbage collection took a tenth of the time of a trial
+    gc.set_threshold(_GARBAGE)  # by default, garbage collection takes a tenth of a trial's time

@@ -1,4 +1,4 @@
-"""Simulated processes of the control plane. A trial can kill, freeze and continue each at any moment."""
+"""Simulated control plane processes that a trial can kill, freeze and resume at any time."""
 
 from __future__ import annotations
 
@@ -24,15 +24,15 @@ _current: ContextVar[Process | None] = ContextVar("process", default=None)
 
 
 class KilledError(BaseException):
-    """Ends the code of a killed process. No `except` of Shardlift catches it."""
+    """Raised to unwind a killed process. No exception handler in Shardlift catches it."""
 
 
 class Process:
-    """One `shardlift serve`: service and runner on the shared database file.
+    """A simulated `shardlift serve` process: a service and a runner on the shared database file.
 
-    `points` counts the moments at which a crash matters: after each commit, and before and after each change of a
-    cluster or host. The process dies at the point with the number `kill_at`. `on_point` learns of each point.
-    `on_write` runs before each transaction that writes.
+    `points` counts the crash points: after each commit, and before and after each change to a cluster or host. The
+    process dies at point number `kill_at`. `on_point` is called at each point, and `on_write` before each write
+    transaction.
     """
 
     def __init__(
@@ -66,11 +66,15 @@ class Process:
         return not self.dead.is_set()
 
     def start(self, *, reap: str | None = None, loops: Loops = Loops.RUNNER, **options: Any) -> asyncio.Task[None]:
-        """Start these loops. `reap`: the prefix of lease owners that are dead. `options`: those of the runner."""
+        """Start the given background loops.
+
+        `reap`: the name prefix of dead lease owners.
+        `options`: arguments for the runner.
+        """
         return self.begin(lambda service: self._run(service, service.runner(**options), reap, loops))
 
     def begin(self, work: Callable[[Service], Awaitable[T]]) -> asyncio.Task[T]:
-        """Let the process do this work, such as a request. It freezes and dies with the process."""
+        """Run a coroutine, such as a request, as an asyncio task that freezes and dies with the process."""
 
         async def inside() -> T:
             return await work(self.service)
@@ -82,7 +86,7 @@ class Process:
             _current.reset(before)
 
     async def _run(self, service: Service, runner: Runner, reap: str | None, loops: Loops) -> None:
-        """Unlike a server, this begins no loop again after an error: a trial should show it."""
+        """Run the background loops. Unlike in a server, a failed loop is not restarted, so that the trial fails."""
         if reap is not None:
             await service.leases.reap(reap)
         self.listens = True
@@ -102,18 +106,18 @@ class Process:
                 task.cancel()
 
     def freeze(self) -> None:
-        """Stop all tasks, as SIGSTOP does."""
+        """Suspend all tasks, like SIGSTOP."""
         if self.thawed is None and self.alive:
             self.thawed = _Thaw()
 
     def thaw(self) -> None:
-        """Continue all tasks, as SIGCONT does."""
+        """Resume all tasks, like SIGCONT."""
         frozen, self.thawed = self.thawed, None
         if frozen is not None and not frozen.done():
             frozen.set_result(None)
 
     def point(self, what: str) -> None:
-        """Count a moment at which a crash matters. Raises KilledError if the process dies there, or is dead."""
+        """Count a possible crash point. Raises KilledError if the process dies here or is already dead."""
         if self.dead.is_set():
             raise KilledError
         self.points += 1
@@ -131,7 +135,7 @@ class Process:
         with suppress(BaseException):
             await self._database.close()
 
-    # called by its database connections
+    # Database connection hooks
 
     def before(self) -> None:
         if self.dead.is_set():
@@ -148,7 +152,7 @@ class Process:
         self._connections.append(connection)
         return connection
 
-    # called by the task factory
+    # Task factory hook
 
     def adopt(self, task: asyncio.Task[Any]) -> None:
         self._tasks.add(task)
@@ -156,7 +160,10 @@ class Process:
 
 
 class _Thaw(asyncio.Future[None]):
-    """What all tasks of a frozen process wait for. A time limit of one of them takes effect only afterwards."""
+    """The future that all tasks of a frozen process wait for.
+
+    It cannot be canceled, so a task's timeout only takes effect after the process resumes.
+    """
 
     def cancel(self, msg: object = None) -> bool:
         del msg
@@ -164,7 +171,7 @@ class _Thaw(asyncio.Future[None]):
 
 
 class _Stoppable(Coroutine[Any, Any, Any]):
-    """A coroutine whose every step waits while its process is frozen."""
+    """A coroutine wrapper that makes no progress while its process is frozen."""
 
     def __init__(self, inner: Coroutine[Any, Any, Any], process: Process) -> None:
         self._inner = inner
@@ -194,7 +201,7 @@ class _Stoppable(Coroutine[Any, Any, Any]):
 
 
 def task_factory(loop: asyncio.AbstractEventLoop, coro: Any, **more: Any) -> asyncio.Task[Any]:
-    """Let each new task belong to the process that creates it, and stop with that process."""
+    """Create an asyncio task that belongs to the current simulated process and stops with it."""
     process = more["context"].get(_current) if more.get("context") is not None else _current.get()
     if process is None:
         return asyncio.Task(coro, loop=loop, **more)

@@ -1,4 +1,4 @@
-"""Trials of a rolling upgrade in which the target fails on one node, and Shardlift reverts that node."""
+"""Trials of a rolling upgrade in which the target version fails on one node, and Shardlift reverts that node."""
 
 from __future__ import annotations
 
@@ -17,10 +17,11 @@ FIRST_REVERT_SEED = 3_000_000
 
 
 class RevertTrial(Trial):
-    """The usual scenario of a seed, without what SSH upgrades lack: spare nodes and zone changes.
+    """A trial in which the target version fails to start on one node.
 
-    In one trial of four, the target opens the node's data before it fails, so the old version refuses to start.
-    Odd seeds have no other faults than Shardlift's own crashes, so the result of the revert is certain.
+    It uses the seed's standard scenario without spare nodes and zone changes, which SSH upgrades lack. In one trial out
+    of four, the target opens the node's data before it fails, so the old version refuses to start. Odd seeds have no
+    faults except Shardlift's own crashes, so the result of the revert is predictable.
     """
 
     def __init__(self, seed: int, home: Path, template: Path) -> None:
@@ -39,7 +40,10 @@ class RevertTrial(Trial):
         self.invariants.note(f"the target fails on {self._broken.name} {when} it opens the data")
 
     def _after_event(self, line: str) -> None:
-        """The simulator's `fails_with` always marks the data as opened. An early failure leaves no such mark."""
+        """Handle a simulator event, and mark the node's data as unopened if the target fails early.
+
+        The simulator's `fails_with` always marks the data as opened.
+        """
         if self._fails_early and self._broken.fails_with:
             self._broken.folder.opened_by = None
         self.invariants.after_event(line)
@@ -58,7 +62,7 @@ class RevertTrial(Trial):
         await super()._repair(service)
 
     def _check_revert(self) -> None:
-        """The node must be back if the old version can start and join. Otherwise it must have the target installed."""
+        """Check that the node was reverted if the old version can start and join, and has the target otherwise."""
         node = self._broken
         self._reverted = node.up and node.image_id == OLD.id
         if not self._predictable or self._reverted:

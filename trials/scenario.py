@@ -1,4 +1,4 @@
-"""Draws the scenario of a seed: a cluster, a request, and all faults."""
+"""Generation of a trial scenario from a seed: the cluster, the request and the faults."""
 
 from __future__ import annotations
 
@@ -12,15 +12,15 @@ OUTAGE, OUTAGE_S = "database takes no write", 15.0
 _MIB = 2**20
 _ZONES = ("zone-a", "zone-b", "zone-c")
 _STRATEGIES = (Strategy.DRAIN, Strategy.IN_PLACE, Strategy.AUTO)
-# Two seeds of seven.
+# Two seeds out of seven use the surge strategy.
 _SEVEN, _SURGE = 7, (3, 5)
-# One seed of five. Not drawn, so that the other seeds keep their scenarios.
+# One seed out of five raises the recovery limit. Selected by remainder, so that other seeds keep their scenarios.
 _FIVE, _RAISED = 5, 4
 _RAISE_MAX = 4
-# One seed of eleven moves dedicated masters to other zones. Not drawn either.
+# One seed out of eleven moves dedicated masters to other zones. Also selected by remainder.
 _ELEVEN, _MOVED = 11, 10
-_THIRTEEN, _ALONE, _LOGS = 13, 3, 8  # a node comes back alone, and indices begin all the time
-_SEVENTEEN, _PINNED, _SINGLE = 17, 7, 14  # an index is pinned to a node, and new indices have no replicas
+_THIRTEEN, _ALONE, _LOGS = 13, 3, 8  # a node forms its own cluster; indices are created continuously
+_SEVENTEEN, _PINNED, _SINGLE = 17, 7, 14  # an index is pinned to a node; new indices have no replicas
 _EXTRA_MASTER = "trial-spare-master"
 _MOVES = (
     ("ess-master", MULTI_AZ_CHANGE, "zone-a,zone-b,zone-c"),
@@ -38,7 +38,7 @@ _HARMLESS = (
     ("cluster.routing.allocation.node_concurrent_recoveries", "3"),
 )
 
-# The faults, and how often each is drawn.
+# The weight of each fault kind.
 _KINDS = {
     "node dies": 2,
     "node hangs": 1,
@@ -68,7 +68,7 @@ _LENGTHS_S = {
 
 @dataclass(frozen=True, slots=True)
 class NodeDraw:
-    """One node. `boot_s`: from the start of its process until it answers HTTP."""
+    """A node in a scenario. `boot_s` is the time from process start until it responds to HTTP."""
 
     roles: tuple[str, ...]
     zone: str
@@ -77,7 +77,11 @@ class NodeDraw:
 
 @dataclass(frozen=True, slots=True)
 class IndexDraw:
-    """One index. `copy_bytes`: the size of each shard copy. `not_on`: a node that a filter keeps it from."""
+    """An index in a scenario.
+
+    `copy_bytes`: the size of each shard copy.
+    `not_on`: a node that an allocation filter excludes.
+    """
 
     name: str
     primaries: int
@@ -90,7 +94,7 @@ class IndexDraw:
 
 @dataclass(frozen=True, slots=True)
 class MoveDraw:
-    """A change of zones for the nodes of that type in zone-a. The fields have the values of the API."""
+    """A zone migration of the nodes of one type in zone-a. The fields use the API's values."""
 
     inst_type: str
     migrate_type: str
@@ -99,7 +103,7 @@ class MoveDraw:
 
 @dataclass(frozen=True, slots=True)
 class Fault:
-    """A fault that starts `at_s` after the request and lasts `for_s`. `where`: a node, a setting or an index."""
+    """A fault that starts `at_s` after the request and lasts `for_s`. `where` names a node, setting or index."""
 
     at_s: float
     kind: str
@@ -110,10 +114,10 @@ class Fault:
 
 @dataclass(frozen=True, slots=True)
 class Mishap:
-    """A fault or a request of the operator, which begins `points` commits and effects after an event.
+    """A fault or operator request that is triggered a given number of commits and side effects after an event.
 
-    The event is the first `after` once `hops` hops have begun. So a mishap finds its moment, however long the work
-    before it takes. Its `at_s` is a further delay.
+    The trigger is the first event named `after` once `hops` hops have started, followed by `points` crash points. This
+    makes the timing independent of how long the preceding work takes. The fault's `at_s` is an additional delay.
     """
 
     after: str
@@ -131,7 +135,7 @@ class Mishap:
 
 @dataclass(frozen=True, slots=True)
 class Rest:
-    """How unreliable the REST API and the hosts are: the share of calls that fail in each way."""
+    """The fraction of REST and host calls that fail, for each failure mode."""
 
     refused: float = 0.0
     lost_request: float = 0.0
@@ -141,10 +145,12 @@ class Rest:
 
 @dataclass(frozen=True, slots=True)
 class Scenario:
-    """One trial. `kills[k]` is the point at which the k-th control plane dies.
+    """The cluster, request and faults of one trial.
 
-    `raise_max`: how far Shardlift may raise the recovery limit. `loads`: when the load of a node changes.
-    `move`: the change of zones, None for an upgrade.
+    `kills`: for each successive control plane process, the crash point at which it dies.
+    `raise_max`: the factor by which Shardlift may raise the recovery limit.
+    `loads`: scheduled changes of node load.
+    `move`: the zone migration, or None for an upgrade.
     """
 
     seed: int
@@ -195,8 +201,8 @@ class Scenario:
 
 
 def draw(seed: int) -> Scenario:
-    """Return the scenario of a seed, which never changes."""
-    dice = random.Random(seed)  # noqa: S311  (repeatable on purpose)
+    """Generate the scenario for a seed. The result for a given seed must never change."""
+    dice = random.Random(seed)  # noqa: S311  (seeded for reproducibility)
     moves = seed % _ELEVEN == _MOVED
     nodes = _with_masters(_nodes(dice)) if moves else _nodes(dice)
     names = tuple(f"node-{at}" for at in range(1, len(nodes) + 1))
@@ -209,7 +215,7 @@ def draw(seed: int) -> Scenario:
         seed=seed,
         nodes=nodes,
         indices=indices,
-        # Not drawn, so that older seeds keep their scenarios.
+        # Selected by remainder, so that existing seeds keep their scenarios.
         strategy=Strategy.SURGE if seed % _SEVEN in _SURGE else strategy,
         canary=chance(dice, 0.2),
         writes_every_s=dice.choice((0.5, 1.0, 2.0)),
@@ -228,11 +234,11 @@ def draw(seed: int) -> Scenario:
 
 
 def _later_faults(seed: int, names: tuple[str, ...], faults: tuple[Fault, ...]) -> tuple[Fault, ...]:
-    """Add a fault to some seeds, with other dice. So the rest of their scenarios stays the same."""
+    """Add a fault for some seeds. A separate random generator leaves the rest of the scenario unchanged."""
     kinds = {_ALONE: ("node comes back alone", (20, 200)), _LOGS: ("an index every second", (10, 60))}
     if seed % _THIRTEEN not in kinds:
         return faults
-    dice = random.Random(seed ^ 0xFA17)  # noqa: S311  (repeatable on purpose)
+    dice = random.Random(seed ^ 0xFA17)  # noqa: S311  (seeded for reproducibility)
     kind, lengths_s = kinds[seed % _THIRTEEN]
     where = dice.choice(names) if kind.startswith("node") else "logs"
     added = Fault(dice.uniform(1, 200), kind, where, for_s=dice.uniform(*lengths_s))
@@ -240,8 +246,8 @@ def _later_faults(seed: int, names: tuple[str, ...], faults: tuple[Fault, ...]) 
 
 
 def _index_faults(seed: int, names: tuple[str, ...], faults: tuple[Fault, ...]) -> tuple[Fault, ...]:
-    """Add a fault of an index to some seeds, again with other dice."""
-    dice = random.Random(seed ^ 0x1DE5)  # noqa: S311  (repeatable on purpose)
+    """Add an index fault for some seeds, using a separate random generator."""
+    dice = random.Random(seed ^ 0x1DE5)  # noqa: S311  (seeded for reproducibility)
     at_s, for_s = dice.uniform(1, 100), dice.uniform(20, 400)
     if seed % _SEVENTEEN == _PINNED:
         added = Fault(at_s, "index pinned", "index-0", dice.choice(names), for_s)
@@ -253,7 +259,7 @@ def _index_faults(seed: int, names: tuple[str, ...], faults: tuple[Fault, ...]) 
 
 
 def _with_masters(nodes: tuple[NodeDraw, ...]) -> tuple[NodeDraw, ...]:
-    """Return some of these nodes without master role, and three dedicated masters in one zone."""
+    """Return up to four of the data nodes without the master role, plus three dedicated masters in one zone."""
     plain = [node for node in nodes if "data" in node.roles][:_SMALL]
     boot_s = nodes[0].boot_s
     data = [NodeDraw(("data", "ingest"), node.zone, boot_s) for node in plain]
@@ -261,8 +267,8 @@ def _with_masters(nodes: tuple[NodeDraw, ...]) -> tuple[NodeDraw, ...]:
 
 
 def _moved(scenario: Scenario) -> Scenario:
-    """Return the scenario as a change of zones, in which the temporary master may die."""
-    dice = random.Random(scenario.seed ^ 0x20E5)  # noqa: S311  (repeatable on purpose)
+    """Convert the scenario to a zone migration, during which the temporary master may die."""
+    dice = random.Random(scenario.seed ^ 0x20E5)  # noqa: S311  (seeded for reproducibility)
     faults = scenario.faults
     if faults and chance(dice, 0.5):
         dies = Fault(dice.uniform(5, 200), "node dies", _EXTRA_MASTER, for_s=dice.uniform(*_LENGTHS_S["node dies"]))
@@ -272,14 +278,14 @@ def _moved(scenario: Scenario) -> Scenario:
 
 
 def _loads(seed: int, names: tuple[str, ...]) -> tuple[tuple[float, str, float | None], ...]:
-    """Draw the loads with other dice, so that the rest of the scenario stays the same."""
-    dice = random.Random(seed ^ 0x10AD)  # noqa: S311  (repeatable on purpose)
+    """Generate node load changes. A separate random generator leaves the rest of the scenario unchanged."""
+    dice = random.Random(seed ^ 0x10AD)  # noqa: S311  (seeded for reproducibility)
     drawn = [(dice.uniform(5, 200), dice.choice(names), dice.choice(_LOADS)) for _ in range(dice.choice((0, 2, 4, 8)))]
     return tuple(sorted(drawn, key=lambda one: one[0]))
 
 
 def _kill_point(dice: random.Random) -> int:
-    """Draw early points more often, because a process that runs long repeats itself."""
+    """Choose a random crash point, favoring early ones because a long-running process repeats the same steps."""
     return int(dice.triangular(1, 350, 20))
 
 
@@ -322,7 +328,7 @@ def _rest(dice: random.Random) -> Rest:
 
 
 def _settings(dice: random.Random) -> tuple[tuple[str, str, str], ...]:
-    """Draw the settings of the operators, persistent or transient."""
+    """Generate the persistent or transient cluster settings that exist before the task."""
     if chance(dice, 0.5):
         return ()
     key, value = dice.choice(_HARMLESS)
@@ -358,4 +364,5 @@ def _fault(dice: random.Random, names: tuple[str, ...], indices: tuple[IndexDraw
 
 
 def chance(dice: random.Random, share: float) -> bool:
+    """Return True with the given probability."""
     return dice.random() < share

@@ -16,11 +16,11 @@ EPOCH = datetime(2026, 1, 5, 2, 0, tzinfo=UTC)
 
 
 class DeadlockError(AssertionError):
-    """All tasks wait without a time limit. In a real loop, the program would hang forever."""
+    """Raised when no task can make progress. With a real event loop, the program would hang forever."""
 
 
 class _Jump(selectors.SelectSelector):
-    """Jumps to the end of each wait. There are no sockets."""
+    """A selector that advances virtual time instead of waiting. Sockets are not supported."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -38,7 +38,7 @@ class _Jump(selectors.SelectSelector):
 
 
 class VirtualLoop(asyncio.SelectorEventLoop):
-    """An event loop whose time starts at 0 s. Its tasks must not use threads or sockets."""
+    """An event loop with virtual time that starts at 0 s. Its tasks must not use threads or sockets."""
 
     def __init__(self) -> None:
         self._jump = _Jump()
@@ -48,12 +48,12 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         return self._jump.now_s
 
     def suspend(self, seconds: float) -> None:
-        """Let time pass while no task runs, as between SIGSTOP and SIGCONT. All overdue timers then fire late."""
+        """Advance time without running any task, as between SIGSTOP and SIGCONT. Overdue timers then fire late."""
         self._jump.now_s += seconds
 
 
 class VirtualClock:
-    """The clocks of one machine. `jump_s` changes only its wall clock, not the elapsed time."""
+    """A machine's wall clock and monotonic clock in virtual time. `jump_s` offsets only the wall clock."""
 
     def __init__(self) -> None:
         self.jump_s = 0.0
@@ -69,6 +69,5 @@ class VirtualClock:
 
 
 def run_virtual(work: Coroutine[Any, Any, T]) -> T:
-    """Run the coroutine in virtual time."""
     with asyncio.Runner(loop_factory=VirtualLoop) as runner:
         return runner.run(work)

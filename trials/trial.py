@@ -1,4 +1,4 @@
-"""One trial: the upgrade of a seed under faults, and a simulated person who repairs the cluster and retries."""
+"""A trial: a seeded upgrade with injected faults, and a simulated operator who repairs the cluster and retries."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ _RESTART_S = (0.2, 15.0)
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """The result of a trial. `transcript` has all its events."""
+    """The result of a trial, with a transcript of all its events."""
 
     seed: int
     outcome: str
@@ -55,14 +55,18 @@ class Verdict:
 
 
 class Trial:
-    """Runs one scenario. `home`: an existing folder for its files. `images`: the cluster begins with the first."""
+    """One run of a scenario.
+
+    `home`: an existing directory for the trial's files.
+    `images`: the available images. The cluster starts with the first.
+    """
 
     interceptor_type = TrialInterceptor
 
     def __init__(self, scenario: Scenario, home: Path, template: Path, images: tuple[Image, ...] = IMAGES) -> None:
         self.images = images
         self.scenario = scenario
-        self.dice = random.Random(scenario.seed ^ 0x5EED)  # noqa: S311  (repeatable on purpose)
+        self.dice = random.Random(scenario.seed ^ 0x5EED)  # noqa: S311  (seeded for reproducibility)
         self.path = home / f"trial-{scenario.seed}.db"
         shutil.copyfile(template, self.path)
         self.clock = VirtualClock()
@@ -83,16 +87,16 @@ class Trial:
         self.processes: list[Process] = []
         self.interceptors: list[TrialInterceptor] = []
         self.kills = 0
-        self.down_s = 0.0  # how much later than usual the next control plane starts
+        self.down_s = 0.0  # extra delay before the next control plane process starts
         self.retries = 0
         self._background: list[asyncio.Task[None]] = []
         self.over = asyncio.Event()
         self.invariants.on_violation = self.over.set
 
-    # control planes
+    # Control plane processes
 
     def spawn(self, *, reap: bool) -> Process:
-        """Start another control plane. `reap`: all earlier ones are dead, so it takes over their leases."""
+        """Start a control plane process. With `reap`, it takes over the leases of all earlier, dead processes."""
         number = len(self.processes)
         kills = self.scenario.kills
         process = Process(
@@ -116,9 +120,9 @@ class Trial:
         return SimDriver(self.world, interceptor)
 
     async def supervise(self) -> None:
-        """Start the next control plane after each crash, as a service manager does."""
+        """Restart the control plane after each crash, like a service manager."""
         process = self.spawn(reap=True)
-        while True:  # ends with the trial
+        while True:  # canceled when the trial ends
             await process.dead.wait()
             self.kills += 1
             self.invariants.note(f"KILLED {process.name} at its point {process.points}: {process.last_point}")
@@ -126,7 +130,7 @@ class Trial:
             process = self.spawn(reap=True)
             self.invariants.note(f"started {process.name}")
 
-    # the person
+    # Simulated operator
 
     async def run(self) -> Verdict:
         asyncio.get_running_loop().set_task_factory(task_factory)
@@ -136,7 +140,7 @@ class Trial:
         await service.store.add_cluster(self.cluster)
         try:
             return self._verdict(await self._play(service))
-        except Exception as error:  # noqa: BLE001  (an error in a trial is a result; the other trials go on)
+        except Exception as error:  # noqa: BLE001  (reported as this trial's result; other trials continue)
             self.invariants.violated(f"{type(error).__name__}: {error}")
             return self._verdict("broken")
         finally:
@@ -150,7 +154,7 @@ class Trial:
                 path.unlink()
 
     async def _play(self, service: Service) -> str:
-        """Request the work, follow it to its end, and return its outcome."""
+        """Submit the task, monitor it until it ends, and return the outcome."""
         task = await self._submit(service)
         if task is None:
             return "refused"
@@ -161,11 +165,11 @@ class Trial:
         return str(task.status)
 
     def _meanwhile(self, *works: Coroutine[Any, Any, None]) -> None:
-        """Do these until the trial ends. They belong to no process, even if one has caused them."""
+        """Run coroutines until the trial ends, outside any simulated process, even if one triggered them."""
         self._background += [asyncio.create_task(one, context=Context()) for one in works]
 
     async def _submit(self, service: Service) -> Task | None:
-        """Request the upgrade or the change of zones. Returns None if the rules refuse it."""
+        """Submit the upgrade or zone migration. Return None if the checks reject it."""
         try:
             task = await self._request(service)
         except RefusedError as error:
@@ -193,7 +197,7 @@ class Trial:
     async def _to_the_end(self, service: Service, task: Task) -> Task:
         latest, mark = "", -1
         while self.clock.elapsed_s() < _LONGEST_S and not self.invariants.violations:
-            if (now := service.store.database.mark()) != mark:  # the same data is the same task
+            if (now := service.store.database.mark()) != mark:  # reload only if the database has changed
                 task, mark = await service.task(task.id), now
             latest = self._progress(task, latest)
             if task.status is TaskStatus.FAILED and not task.aborting:
@@ -204,13 +208,13 @@ class Trial:
                     self.invariants.note("given up")
                     await service.abort(task.id)
                 else:
-                    with suppress(RefusedError):  # someone has aborted it
+                    with suppress(RefusedError):  # the task was aborted in the meantime
                         await service.retry(task.id)
             elif task.status is not TaskStatus.RUNNING:
                 break
             elif task.paused:
                 await self.clock.sleep(self.dice.uniform(5, 60))
-                with suppress(RefusedError):  # it has ended with its last node
+                with suppress(RefusedError):  # the task has already finished its last node
                     await service.resume(task.id)
                     self.invariants.note("a person resumes the task")
             else:
@@ -220,10 +224,10 @@ class Trial:
 
     async def _approve(self, service: Service, task: Task) -> None:
         if task.waits and task.waits.kind is WaitKind.APPROVAL:
-            if task.execute_times == 1:  # after a failure, the person may have started it
+            if task.execute_times == 1:  # after a failure, the operator may have started the canary
                 self._canary_is_empty(task)
             await self.clock.sleep(self.dice.uniform(0, 30))
-            with suppress(RefusedError):  # it has ended
+            with suppress(RefusedError):  # the task has already ended
                 await service.approve(task.id)
                 self.invariants.note("a person approves the canary")
 
@@ -234,7 +238,7 @@ class Trial:
             self.invariants.violated(f"the canary {canary} waits for approval but holds {len(copies)} shard copies")
 
     async def _repair(self, service: Service) -> None:
-        """Follow the remedies: free the disks, start the nodes, and wait."""
+        """Repair the cluster as an operator would: free disk space, start the nodes, and wait."""
         await self.clock.sleep(_REPAIR_S)
         self.world.repair()
         self.invariants.note("a person frees the disks and starts the nodes")
@@ -246,25 +250,24 @@ class Trial:
         await self.clock.sleep(_REPAIR_S)
 
     async def _cleaned_up(self, service: Service) -> None:
-        """Wait until the runner has reverted all changes, which it does even after the end of a task."""
+        """Wait until the runner has reverted all changes, which can continue after the task has ended."""
         for _ in range(200):
             if not await service.leases.claimable() and await self._lease_is_free(service):
                 return
             await self._pause(_LOOK_S)
 
     async def _lease_is_free(self, service: Service) -> bool:
-        """Whether no process holds the lease."""
         async with service.store.database.read() as connection:
             return bool((await connection.execute(select(cluster.c.lease_until))).scalar_one() == 0)
 
     async def _pause(self, seconds: float) -> None:
-        """Wait, but not after a violation."""
+        """Sleep for the given time, but return early if an invariant is violated."""
         with suppress(TimeoutError):
             async with asyncio.timeout(seconds):
                 await self.over.wait()
 
     async def _requests(self, service: Service, task: Task) -> None:
-        """Pause and abort the task at the times of the scenario."""
+        """Pause and abort the task at the times that the scenario specifies."""
         scenario = self.scenario
         requests: list[tuple[float, str, Callable[[str], Awaitable[Task]]]] = []
         if scenario.pause_at_s is not None:
@@ -299,7 +302,7 @@ class Trial:
 
 
 def make_template(home: Path) -> Path:
-    """Return an empty database. Trials copy it, which is faster than the migrations."""
+    """Create an empty database for trials to copy, which is faster than running the migrations."""
     path = home / "template.db"
     migrate(path)
     return path

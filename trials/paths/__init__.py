@@ -1,1 +1,1 @@
-"""Trials of several hops: upgrade paths, rebuilt indices, a snapshot first, and hosts that prepare slowly."""
+"""Trials of upgrade paths, with index rebuilds, an initial snapshot and slow host preparation."""

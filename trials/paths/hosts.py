@@ -1,4 +1,4 @@
-"""Simulated hosts that download and rehearse as those over SSH do: it takes minutes, and it can fail."""
+"""Simulated hosts on which downloads and rehearsals take minutes and can fail, as they do over SSH."""
 
 from __future__ import annotations
 
@@ -16,10 +16,13 @@ DOWNLOAD, REHEARSE = "host.download", "host.rehearse"
 
 
 class Staging:
-    """What the hosts have, whichever process has asked for it. All keys are ids of images, or end with one.
+    """The download and rehearsal state of the hosts, shared by all processes.
 
-    `arrives_s`: when a host has the image. A download goes on after its caller has died. `broken`: what fails.
-    `rehearsed`: the images with which copies of all nodes have started.
+    Every key is an image ID or ends with one.
+
+    `arrives_s`: when a host's download finishes. A download continues after its caller has died.
+    `broken`: the step that fails.
+    `rehearsed`: the images whose rehearsal has succeeded for all nodes.
     """
 
     def __init__(self, world: World, preparations: Mapping[str, Preparation]) -> None:
@@ -39,7 +42,7 @@ class Staging:
         ]
 
     def repair(self, message: str) -> bool:
-        """Repair what this error message names, as its remedy says. Return whether a broken host has caused it."""
+        """Repair the host failure that an error message refers to. Return whether a broken host caused the error."""
         image_id = next((one for one in self.broken if _cause(one) in message), None)
         if image_id is not None:
             self.broken[image_id] = ""
@@ -51,7 +54,7 @@ def _cause(image_id: str) -> str:
 
 
 class SlowHosts(SimDriver):
-    """The driver of one process. The last host is the slowest."""
+    """A per-process driver with slow downloads and rehearsals. The last host is the slowest."""
 
     inspects, prepares_at_once = True, False
 

@@ -1,4 +1,4 @@
-"""What must hold in a trial of several hops, besides the invariants of each task."""
+"""Invariants of upgrade paths, in addition to those of each task."""
 
 from __future__ import annotations
 
@@ -17,13 +17,18 @@ from trials.paths.scenario import Asking, PathScenario
 from trials.process import Process
 from trials.time import VirtualClock
 
-# Shardlift draws these ids, not the seed.
+# Shardlift generates these IDs independently of the seed.
 _ID = re.compile(r"(?<=before-)[0-9a-f]{8}|[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 _TASKS = "SELECT {} FROM task ORDER BY sequence DESC LIMIT 1"
 
 
 class PathInvariants(Invariants):
-    """`hops`: the id of each task so far. `status` is that of the last. `aborted`: Shardlift has confirmed an abort."""
+    """The invariant checker for an upgrade path.
+
+    `hops`: the IDs of the tasks so far.
+    `status`: the status of the latest task.
+    `aborted`: whether Shardlift has confirmed an abort.
+    """
 
     def __init__(
         self, scenario: PathScenario, request: UpgradeRequest, staging: Staging, clock: VirtualClock, database: Path
@@ -40,10 +45,10 @@ class PathInvariants(Invariants):
     def note(self, line: str) -> None:
         super().note(_ID.sub("ID", line))
 
-    # after each commit
+    # Checks after each commit
 
     def committed(self) -> str:
-        """Check a task that this commit has stored. Return `hop begins`, `hop ends`, or nothing."""
+        """Check the latest task after a commit. Return the event: `hop begins`, `hop ends` or an empty string."""
         newest = self.stored(_TASKS.format("id, status"))
         if newest is None:
             return ""
@@ -88,13 +93,13 @@ class PathInvariants(Invariants):
             if found != wanted:
                 self.violated(f"hop {len(self.hops)} has the {name} {found}, but the request had {wanted}")
 
-    # before and after each effect
+    # Checks before and after each side effect
 
     def effect(self, process: Process, call: str, where: str) -> None:
         if call == REHEARSE and not self._scenario.rehearse:
             self.violated(f"the hosts rehearse {where}, but the request had no rehearsal")
         if call in {DOWNLOAD, REHEARSE}:
-            return  # these change no node, and may outlast their request and its lease
+            return  # these do not modify a node, and may outlast their request and its lease
         super().effect(process, call, where)
         if call == "host.stop":
             self._all_prepared(where)
@@ -112,7 +117,7 @@ class PathInvariants(Invariants):
             self.violated(f"{name} is stopped without a good rehearsal of {image.reference}")
 
     def _documents_stay(self) -> None:
-        """Check that clients find at least as many documents under each name as before."""
+        """Check that the document count under each original index name has not decreased."""
         self.world.advance()
         for name, before in self._documents.items():
             index = self._named(name)
@@ -123,10 +128,10 @@ class PathInvariants(Invariants):
     def _named(self, name: str) -> SimIndex | None:
         return next((one for one in self.world.indices.values() if name in {one.name, *one.aliases}), None)
 
-    # at the end
+    # Final checks
 
     def judge_indices(self) -> None:
-        """Check that each index has its documents and accepts writes, and that no half-built one is left."""
+        """Check that every index has its documents and accepts writes, and that no partially rebuilt index remains."""
         self._documents_stay()
         found = {name: self._named(name) for name in self._documents}
         for name, index in found.items():

@@ -1,4 +1,4 @@
-"""Draws the scenario of a seed with several hops: the releases, how the operator asks for them, and the faults."""
+"""Generation of upgrade path scenarios from a seed: the releases, the request mode and the faults."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ FIRST_SEED = 1_000_000
 _MIB = 2**20
 _ES = EngineKind.ELASTICSEARCH
 _TWO_HOPS = (sim_image("1.3.20"), sim_image("2.19.4"), sim_image("3.4.0"))
-# Each needs new indices before its last hop. The one from 6.8 also needs them before its second.
+# Each path needs an index rebuild before its last hop. The path from 6.8 also needs one before its second.
 _PATHS = (
     *[_TWO_HOPS] * 8,
     (sim_image("6.8.23", _ES), *_TWO_HOPS),
     tuple(sim_image(version, _ES) for version in ("7.10.2", "7.17.29", "8.19.4", "9.1.4")),
 )
-# The faults, how often each is drawn, and for how many seconds it lasts.
+# For each fault kind: its weight, and its minimum and maximum duration in seconds.
 _KINDS = {
     "killed": (6, 0.0, 0.0),
     OUTAGE: (3, OUTAGE_S, OUTAGE_S),
@@ -35,7 +35,7 @@ _ABORTS = ("abort", "abort", "abort the task")
 
 
 class Asking(StrEnum):
-    """How the operator asks for the hops."""
+    """How the operator requests the upgrades of a path."""
 
     PATH = "as an upgrade path"
     QUEUE = "as a queued path with a snapshot first"
@@ -43,7 +43,7 @@ class Asking(StrEnum):
 
 
 class Rebuilding(StrEnum):
-    """Who decides that old indices are rebuilt."""
+    """How the rebuild of old indices is authorized."""
 
     AT_ONCE = "the request allows it"
     LATER = "the operator allows it when the path waits"
@@ -52,7 +52,10 @@ class Rebuilding(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Preparation:
-    """How long the slowest host needs for one hop. `fails`: `download` or `rehearsal`, until a person repairs it."""
+    """The download and rehearsal durations of the slowest host for one upgrade.
+
+    `fails`: the step (`download` or `rehearsal`) that fails until the operator repairs the host.
+    """
 
     download_s: float
     rehearsal_s: float
@@ -61,9 +64,11 @@ class Preparation:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PathScenario(Scenario):
-    """`images`: the present release, then that of each hop. `second`: two processes run from the beginning.
+    """The scenario of an upgrade path trial.
 
-    `snapshot_due_s`: when an automatic snapshot is due, None for never.
+    `images`: the current release, followed by the target of each hop.
+    `second`: whether a second process runs from the start.
+    `snapshot_due_s`: when an automatic snapshot is due, or None for never.
     """
 
     images: tuple[Image, ...]
@@ -77,7 +82,7 @@ class PathScenario(Scenario):
 
     @property
     def only_delayed(self) -> bool:
-        """Whether nothing but the database disturbs the work. Then only a broken host may make something fail."""
+        """Whether database outages are the only faults, in which case only a broken host may cause a failure."""
         others = any(one.fault.kind != OUTAGE for one in self.mishaps)
         return not others and self.rest == Rest() and self.snapshot_due_s is None
 
@@ -92,8 +97,8 @@ class PathScenario(Scenario):
 
 
 def draw_path(seed: int) -> PathScenario:
-    """Return the scenario of a seed. Of ten seeds, one has no fault, and two have only a database that waits."""
-    dice = random.Random(seed)  # noqa: S311  (repeatable on purpose)
+    """Generate the scenario for a seed. Out of ten seeds, one has no faults and two have only database outages."""
+    dice = random.Random(seed)  # noqa: S311  (seeded for reproducibility)
     calm, delayed = seed % 10 == 0, seed % 10 in {1, 2}
     rough = not (calm or delayed)
     images, asking = dice.choice(_PATHS), dice.choice((Asking.PATH, Asking.PATH, Asking.QUEUE, Asking.SINGLY))
@@ -130,13 +135,16 @@ def draw_path(seed: int) -> PathScenario:
 
 
 def _nodes(*, batches: bool) -> tuple[NodeDraw, ...]:
-    """Return three nodes. For a batch, the first gets a neighbour in its zone."""
+    """Return three nodes, plus a fourth in the first node's zone if the trial uses batches."""
     nodes = tuple(NodeDraw(("master", "data", "ingest"), f"zone-{zone}", 4.0) for zone in "abc")
     return (*nodes, NodeDraw(("data", "ingest"), "zone-a", 4.0)) if batches else nodes
 
 
 def _preparations(dice: random.Random, hops: int) -> tuple[Preparation, ...]:
-    """Let one hop take minutes, and let one fail in some trials. The others are quick, to keep the trial small."""
+    """Generate the host preparation for each hop: one takes minutes, and in some trials one fails.
+
+    The others are fast, to keep the trial short.
+    """
     slow, failing = dice.randrange(hops), dice.randrange(hops)
     fails = dice.choice(("", "", "", "download", "rehearsal"))
     return tuple(
@@ -150,7 +158,7 @@ def _preparations(dice: random.Random, hops: int) -> tuple[Preparation, ...]:
 
 
 def _mishap(dice: random.Random, kind: str, hops: int, asking: Asking) -> Mishap:
-    """Aim at the moments between tasks more often than at tasks, which the other trials cover."""
+    """Generate a fault, favoring the periods between tasks, because the other trials cover the tasks themselves."""
     before, during = dice.randrange(hops), dice.randint(1, hops)
     events = [
         ("request", 0, 3),

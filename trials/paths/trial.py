@@ -1,4 +1,4 @@
-"""One trial of several hops."""
+"""A trial of an upgrade path."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ _HOUR_S = 3600.0
 
 
 class PathTrial(MishapTrial):
-    """The operator repairs what fails, and repeats a request that got no answer, until the work has ended."""
+    """A trial in which the operator repairs failures and resends lost requests until the upgrade path ends."""
 
     scenario: PathScenario
     invariants: PathInvariants
@@ -81,13 +81,13 @@ class PathTrial(MishapTrial):
         await (self._interfere(fault.kind) if asks else cause(self, fault))
 
     def _failed(self, what: str, why: str) -> None:
-        """Repair the hosts if they are the cause. A database that takes no write is never a reason to fail."""
+        """Repair the hosts if they caused the failure. A database outage alone must never cause a failure."""
         super()._failed(what, why)
         if not self.staging.repair(why) and self.scenario.only_delayed:
             self.invariants.violated(f"{what} has failed, but the work was only delayed: {why}")
 
     async def _interfere(self, kind: str) -> None:
-        """Send the request of a mishap. The operator repeats an abort until it is confirmed, or comes too late."""
+        """Send a pause, resume or abort request. An abort is repeated until it is confirmed or the trial ends."""
         self._wants_abort |= kind.startswith("abort")
         hops, singly = self.invariants.hops, self.scenario.asking is Asking.SINGLY
         if kind == "resume" and not singly:
@@ -106,7 +106,7 @@ class PathTrial(MishapTrial):
                 self.invariants.aborted |= task is not None and task.aborting
             await self.clock.sleep(_LOOK_S)
 
-    # the operator
+    # Simulated operator
 
     async def _play(self, service: Service) -> str:
         if self.scenario.snapshot_due_s is not None:
@@ -142,7 +142,7 @@ class PathTrial(MishapTrial):
         invariants.judge_indices()
 
     async def _attend(self, service: Service) -> str:
-        """Look at the work once, and do what it needs. Return its outcome once it has ended."""
+        """Check progress once and take any required operator action. Return the outcome once there is one."""
         hops, status = self.invariants.hops, self.invariants.status
         if status is TaskStatus.RUNNING:
             if self.scenario.canary or self.invariants.stored("SELECT 1 FROM task WHERE paused"):
@@ -225,7 +225,7 @@ class PathTrial(MishapTrial):
         return any(oldest_index(image.engine, one.created_by, one.created_on, image.version) for one in indices)
 
     async def _rebuild(self, service: Service, image: Image) -> None:
-        """Request new indices, and wait for their end."""
+        """Request an index rebuild and wait for it to finish."""
         cluster = await service.cluster(self.cluster.id)
         operation = await self._ask("rebuild indices", lambda service: service.rebuilder.begin(cluster, image))
         if operation is None:

@@ -1,1 +1,1 @@
-"""Trials of the way back: downtimes on small clusters, rollbacks, `finalize`, and rejected canaries."""
+"""Recovery trials: full-cluster restarts of small clusters, rollbacks, `finalize`, and canary rejections."""

@@ -1,4 +1,4 @@
-"""What must hold around a downtime, a rollback and a rejection, besides the invariants of each task."""
+"""Invariants of full-cluster restarts, rollbacks and rejections, in addition to those of each task."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from trials.process import Process
 from trials.time import VirtualClock
 from trials.way_back.scenario import WayBackScenario, Wish
 
-_ID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")  # Shardlift draws these, not the seed
+_ID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")  # generated independently of the seed
 _NEWEST = "SELECT {} FROM task ORDER BY sequence DESC LIMIT 1"
 _WISHES = {
     TaskKind.UPGRADING: Wish.UPGRADE,
@@ -28,10 +28,13 @@ _WISHES = {
 
 
 class WayBackInvariants(Invariants):
-    """Follows the newest task (`task_id`, `wish`, `plan`, `status`), and `kept`, the upgrade in `Cluster.kept`.
+    """The invariant checker for recovery trials.
 
-    `asked`: all that the operator has requested. `changed`: a node has got the new version since the files were kept.
-    `unguarded`: another client has removed the canary's exclusion.
+    `task_id`, `wish`, `plan` and `status` describe the latest task.
+    `kept`: the ID of the upgrade that has rollback data, from `Cluster.kept`.
+    `asked`: all actions that the operator has requested.
+    `changed`: whether a node has received the new version since the rollback data was saved.
+    `unguarded`: whether another client has removed the canary's allocation exclusion.
     """
 
     def __init__(self, scenario: WayBackScenario, world: World, clock: VirtualClock, database: Path) -> None:
@@ -43,8 +46,8 @@ class WayBackInvariants(Invariants):
         self.asked: set[Wish] = set()
         self.changed = self.unguarded = False
         self._scenario = scenario
-        self._pids: set[int] = set()  # of the processes that ran when the task began
-        self._started: set[int] = set()  # of those that it has started since its last retry
+        self._pids: set[int] = set()  # node processes that were running when the task started
+        self._started: set[int] = set()  # node processes that the task has started since its last retry
         self._first_stop = self._returned = self._returning = self._confirmed = self._one_stop = False
         self._kept_at: datetime | None = None
         self._returns = self._undone = 0
@@ -56,10 +59,10 @@ class WayBackInvariants(Invariants):
     def note(self, line: str) -> None:
         super().note(_ID.sub("ID", line))
 
-    # after each commit
+    # Checks after each commit
 
     def committed(self) -> str:
-        """Check what has been stored. Return an event such as `rollback begins` or `upgrade ends`, or nothing."""
+        """Check the stored state after a commit. Return an event such as `rollback begins`, or an empty string."""
         self.world.advance()
         self._follow_kept()
         task_id, status = self.stored(_NEWEST.format("id, status")) or ("", self.status)
@@ -94,7 +97,10 @@ class WayBackInvariants(Invariants):
             self._empty_canary = self.world.nodes[self.plan.nodes[0].name]
 
     def _follow_kept(self) -> None:
-        """Invariant 3: once a node has changed, only `finalize` or a complete rollback ends the way back."""
+        """Check that rollback stays available once a node has changed (invariant 3).
+
+        Only `finalize` or a completed rollback may end it.
+        """
         (text,) = self.stored("SELECT kept FROM cluster")
         kept = None if text is None else from_json(Kept, text)
         before, self.kept = self.kept, kept.task_id if kept else None
@@ -112,14 +118,17 @@ class WayBackInvariants(Invariants):
         self.changed = self._returning = False
 
     def _rolled_back(self) -> None:
-        """Invariant 1: the nodes have found exactly the documents of their stop, and only a person lets others go."""
+        """Check that a rollback restored exactly the documents that existed at shutdown (invariant 1).
+
+        Later writes may be discarded only if an operator requested the rollback.
+        """
         if self._documents_found != self._documents_at_stop:
             self.violated(f"the rollback has found {self._documents_found}, but the stop had {self._documents_at_stop}")
         if (undone := self.world.undone_writes - self._undone) and not self._confirmed:
             self.violated(f"an automatic rollback has lost {undone} acknowledged writes")
         self._undone, self._confirmed = self.world.undone_writes, False
 
-    # before each effect
+    # Checks before each side effect
 
     def effect(self, process: Process, call: str, where: str) -> None:
         self.world.advance()
@@ -146,7 +155,11 @@ class WayBackInvariants(Invariants):
             self._started.add(self.world.nodes[where].pid or 0)
 
     def _may_stop(self, name: str) -> None:
-        """In a downtime, a node may stop once the load balancer has let it go, and all hosts keep the old release."""
+        """Check that it is safe to stop a node.
+
+        In a full-cluster restart, the data nodes must be out of the load balancer, and all hosts must have saved the
+        old release.
+        """
         if not self.plan.downtime:
             super()._may_stop(name)
             return
@@ -161,7 +174,7 @@ class WayBackInvariants(Invariants):
             self.violated(f"{name} is stopped before {', '.join(bare)} has kept its release")
 
     def _keeps(self, name: str) -> None:
-        """Note what the cluster has as a node is kept. For the last one, that is what a rollback must bring back."""
+        """Record the cluster state when a node's data is saved. A rollback must restore the last recorded state."""
         if self.changed:
             self.violated(f"the data of {name} is kept anew after a node has got the new version")
         self._documents_at_stop, self._documents_found = self._documents(), None
@@ -170,7 +183,7 @@ class WayBackInvariants(Invariants):
         self._one_stop = not any(map(self._newer_than_kept, others))
 
     def _all_kept(self, name: str) -> None:
-        """Before the first node changes, each host keeps the old release, and all keep the data of the same moment."""
+        """Check that all hosts have saved the old release and data from the same shutdown before any node changes."""
         self.changed = True
         if not self._one_stop:
             self.violated(f"{name} gets the new version, but the kept data of the nodes is of different stops")
@@ -187,9 +200,10 @@ class WayBackInvariants(Invariants):
             self.violated(f"an automatic rollback drops writes that {node.name} has accepted")
 
     def _all_returned(self, name: str) -> None:
-        """Never do only some nodes return: Shardlift starts none before all have their old release.
+        """Check that a rollback starts no node until all nodes have the old release again.
 
-        Before any has returned, it may start a cluster again of which it has stopped all nodes.
+        The exception: before any node is rolled back, Shardlift may restart a cluster whose nodes it has all stopped
+        itself.
         """
         nodes = self.world.nodes.values()
         if not self._returned and len(self._pids) == len(nodes):
@@ -207,7 +221,7 @@ class WayBackInvariants(Invariants):
     def _documents(self) -> dict[Group, int]:
         return {group: shard.acknowledged for group, shard in self.world.shards.items()}
 
-    # after each event
+    # Checks after each event
 
     def after_event(self, line: str) -> None:
         super().after_event(line)
@@ -224,12 +238,12 @@ class WayBackInvariants(Invariants):
         if self.world.placed_on(canary.name) and not self.stored(_NEWEST.format("aborting"))[0]:
             self.violated(f"the rejected canary {canary.name} takes a shard copy with the new version")
 
-    # at the end
+    # Final checks
 
     def judge_all(self, task: Task, cluster: Cluster) -> None:
-        """Check the newest task, and that the kept files are all that is left of any task."""
+        """Check the latest task, and that no task has left anything behind except rollback data."""
         world = self.world
-        if self._scenario.wishes[0] is not Wish.REJECTION or not world.transient:  # they end when all masters stop
+        if self._scenario.wishes[0] is not Wish.REJECTION or not world.transient:  # lost when all masters stop
             self.expected = {
                 (layer, key): value
                 for (layer, key), value in self.expected.items()

@@ -1,4 +1,4 @@
-"""Draws the scenario of a seed with a way back: a small cluster, what its operator wants, and the faults."""
+"""Generation of recovery scenarios from a seed: a small cluster, the operator's actions and the faults."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from trials.scenario import OUTAGE, OUTAGE_S, Fault, IndexDraw, Mishap, NodeDraw
 
 FIRST_SEED = 2_000_000
 
-# Four of nineteen seeds. They are not drawn, so that all others keep their scenarios.
+# Four seeds out of nineteen. Selected by remainder, so that all other seeds keep their scenarios.
 _NINETEEN, _OURS = 19, frozenset({4, 8, 12, 16})
 _SEVEN, _WITH_POLICY = 7, 5
 _MIB = 2**20
-# After an upgrade within a major version, old and new nodes form a cluster without complaint.
+# After an upgrade within a major version, old and new nodes can form a cluster without errors.
 _TARGETS = (TARGET, sim_image("2.19.5"))
 _BOTH, _DATA, _MASTER = ("cluster_manager", "data", "ingest"), ("data", "ingest"), ("cluster_manager",)
 _SMALL = (
@@ -35,7 +35,7 @@ _SETTINGS = (
     ("persistent", REBALANCE, "replicas"),
     ("transient", "indices.recovery.max_bytes_per_sec", "80mb"),
 )
-# The faults, how often each is drawn, and for how many seconds it lasts.
+# For each fault kind: its weight, and its minimum and maximum duration in seconds.
 _KINDS = {
     "killed": (14, 0.0, 0.0),
     "a person starts": (6, 6.0, 30.0),
@@ -71,12 +71,12 @@ _VALUES = {
     "index created": ("0", "1"),
 }
 _WHERE = {"setting changed": REBALANCE, "index created": "new", "index deleted": "index-0"}
-# Most faults follow a sub-step from the last one before the stop to the rejoin.
+# Weighted toward the sub-steps from just before the node stops until it rejoins.
 _STEPS = (0, 1, 2, 3, 4, 5, 5, 5, 6, 6, 6, 7, 7, 7, 8, 9, 9, 10, 10, 10, 11, 11, 12)
 
 
 class Wish(StrEnum):
-    """What the operator asks for."""
+    """An action that the simulated operator requests."""
 
     UPGRADE = "upgrade"
     RESTART = "restart"
@@ -98,11 +98,15 @@ _AFTERWARDS = (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WayBackScenario(Scenario):
-    """`wishes` follow each other. All tasks have a downtime, except for the upgrade whose canary is rejected.
+    """The scenario of a recovery trial.
 
-    `broken`: a node that does not start with the target, until a person repairs it. `gives_up`: after a failure of
-    the upgrade, the operator rolls back. `meddles`: before each retry, they start all nodes. `hooked`: the cluster has
-    a load balancer. Clients write around it.
+    All tasks use a full-cluster restart, except an upgrade whose canary is rejected.
+
+    `wishes`: the operator's actions, in order.
+    `broken`: a node that fails to start with the target version until the operator repairs it.
+    `gives_up`: the operator rolls back after the upgrade fails.
+    `meddles`: the operator starts all nodes before each retry.
+    `hooked`: the cluster has a load balancer, which writing clients bypass.
     """
 
     target: Image
@@ -123,16 +127,15 @@ class WayBackScenario(Scenario):
 
 
 def turns_round(seed: int) -> bool:
-    """Return whether this seed is one of these trials."""
     return seed >= FIRST_SEED or (seed < FIRST_PATH_SEED and seed % _NINETEEN in _OURS)
 
 
 def draw_way_back(seed: int) -> WayBackScenario:
-    """Return the scenario of a seed. A fifth reject a canary, and a tenth only restart.
+    """Generate the scenario for a seed. A fifth of the seeds reject a canary, and a tenth only restart.
 
-    A tenth have no drawn fault. The odd ones of these crash after each sub-step of one task instead.
+    A tenth have no random faults. Of those, the odd seeds instead crash after each sub-step of one task.
     """
-    dice = random.Random(seed)  # noqa: S311  (repeatable on purpose)
+    dice = random.Random(seed)  # noqa: S311  (seeded for reproducibility)
     first = dice.choices((Wish.UPGRADE, Wish.REJECTION, Wish.RESTART), (7, 2, 1))[0]
     wishes = (first, *(dice.choice(_AFTERWARDS) if first is Wish.UPGRADE else ()))
     rejects, calm = first is Wish.REJECTION, dice.random() < 1 / 10
@@ -173,13 +176,16 @@ def draw_way_back(seed: int) -> WayBackScenario:
 
 
 def crashes(*tasks: Wish) -> tuple[Mishap, ...]:
-    """Return a crash after each sub-step of these tasks."""
+    """Return faults that crash the process after each sub-step of the given tasks."""
     return tuple(Mishap(f"{task} {step}", 0, 0, Fault(0.0, "killed")) for task in tasks for step in SubStep)
 
 
 def _policy_acts(seed: int, tasks: list[Wish], names: list[str]) -> Mishap:
-    """Return what a policy does with indices. It has other dice, so that the rest of the scenario stays the same."""
-    dice = random.Random(seed ^ 0x1DE5)  # noqa: S311  (repeatable on purpose)
+    """Generate a fault that imitates an index lifecycle policy.
+
+    A separate random generator leaves the rest of the scenario unchanged.
+    """
+    dice = random.Random(seed ^ 0x1DE5)  # noqa: S311  (seeded for reproducibility)
     kinds = ("an index every second", "logs"), ("indices without replicas", "single"), ("index pinned", "index-0")
     kind, where = dice.choice(kinds)
     fault = Fault(0.0, kind, where, dice.choice(names) if kind == "index pinned" else "", dice.uniform(5, 25))
@@ -187,7 +193,10 @@ def _policy_acts(seed: int, tasks: list[Wish], names: list[str]) -> Mishap:
 
 
 def _mishaps(dice: random.Random, kind: str, tasks: list[Wish], names: list[str]) -> tuple[Mishap, ...]:
-    """Return the mishap. A person often starts nodes because Shardlift has died, so that may come with it."""
+    """Generate a fault of the given kind, possibly with an accompanying crash or freeze.
+
+    The latter accompanies manual node starts, because operators often start nodes when Shardlift has died.
+    """
     task, step = dice.choice(tasks), dice.choice(_STEPS)
     after, points_max = dice.choices(
         ((f"{task} {step}", 8), (f"{task} begins", 3), (f"{task} ends", 3), ("request", 3), ("host.free", 2)),

@@ -1,4 +1,4 @@
-"""One trial of the way back. Its operator repairs what fails, and insists on each wish that is still possible."""
+"""A recovery trial, in which the operator repairs failures and retries each action while it is still possible."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ _LOOK_S = 8.0
 _CALM_S = 15.0
 _TRIES_MAX = 12
 _LIMITS = {"safety_timeout_s": 60, "boot_timeout_s": 90, "rejoin_timeout_s": 90}
-# How long hosts work. Others can interfere only while time passes.
+# Maximum durations of host operations. Concurrent faults can only occur while time passes.
 _HOST_S = {"host.keep release": 2.0, "host.keep data": 1.0, "host.switch": 12.0, "host.return": 12.0}
 _OF_CLIENTS = frozenset(
     {"setting changed", "exclusion removed", "index created", "index deleted", "index pinned", "snapshot"}
@@ -48,7 +48,10 @@ class _SlowInterceptor(TrialInterceptor):
 
 
 class WayBackTrial(MishapTrial):
-    """The outcome names the last task, such as `automatic rollback`, and says if it was aborted."""
+    """A trial of rollbacks and rejections.
+
+    Its outcome names the last task, such as `automatic rollback`, and whether it was aborted.
+    """
 
     scenario: WayBackScenario
     invariants: WayBackInvariants
@@ -62,10 +65,10 @@ class WayBackTrial(MishapTrial):
         self.world.on_event = self.invariants.after_event
         if scenario.broken:
             self.world.nodes[scenario.broken].fails_with = scenario.target.id
-        self._refusals = 0  # of the rejection
-        self._faults = 0  # that are not over yet
+        self._refusals = 0  # refused requests to reject the canary
+        self._faults = 0  # faults that are still in progress
 
-    # faults
+    # Fault injection
 
     def _committed(self) -> str:
         return self.invariants.committed()
@@ -89,7 +92,7 @@ class WayBackTrial(MishapTrial):
             await cause(self, fault)
         self._faults -= 1
 
-    # the operator
+    # Simulated operator
 
     async def _play(self, service: Service) -> str:
         if self.scenario.hooked:
@@ -114,7 +117,10 @@ class WayBackTrial(MishapTrial):
         return not self.invariants.violations and self.clock.elapsed_s() < _LONGEST_S
 
     async def _insist(self, wish: Wish) -> None:
-        """Ask until the wish is granted. One that needs kept files is asked once without them, and must be refused."""
+        """Repeat a request until it is accepted.
+
+        A request that needs rollback data is sent only once if there is none, and must be refused.
+        """
         invariants, before = self.invariants, self.invariants.task_id
         if wish is Wish.UPGRADE and invariants.kept is not None:
             return
@@ -129,7 +135,7 @@ class WayBackTrial(MishapTrial):
         invariants.violated(f"Shardlift refuses the {wish} for ever")
 
     async def _send(self, wish: Wish) -> bool:
-        """Send one request, and return whether it was granted."""
+        """Send one request and return whether it was accepted."""
         scenario, task_id = self.scenario, self.invariants.task_id
         policy = Policy(canary=scenario.canary, downtime=not scenario.canary)
         strategy = scenario.strategy if scenario.canary else None
@@ -149,7 +155,7 @@ class WayBackTrial(MishapTrial):
         return await self._ask(str(asked), request) is not None
 
     async def _settle(self, service: Service) -> None:
-        """Attend to the newest task until one has succeeded, or is aborted and leaves a cluster that works."""
+        """Act as the operator until the latest task succeeds, or is aborted and leaves a working cluster."""
         invariants, failures, used = self.invariants, 0, self.invariants.status is not TaskStatus.RUNNING
         while self._goes_on and invariants.status is not TaskStatus.SUCCESS:
             if invariants.status is TaskStatus.RUNNING:
@@ -182,7 +188,7 @@ class WayBackTrial(MishapTrial):
                 await self._ask("approve the canary", lambda service: service.approve(task.id))
 
     async def _after_failure(self, task: Task, failures: int) -> None:
-        """Retry the task, or roll back. After a third failure, the operator tries the rollback too."""
+        """Retry a failed task or roll back. The operator also tries a rollback after every third failure."""
         invariants, scenario = self.invariants, self.scenario
         self.retries += 1
         self._failed(f"the {invariants.wish}", task.fail_message or "")
@@ -196,13 +202,16 @@ class WayBackTrial(MishapTrial):
             await self._ask("retry the task", lambda service: service.retry(task.id))
 
     async def _repair_hosts(self, *, start: bool) -> None:
-        """Remove all causes of failures. A damaged tree comes back from a backup. `start`: also start the nodes."""
+        """Remove all causes of failure, and restore damaged rollback data as if from a backup.
+
+        With `start`, also start the stopped nodes.
+        """
         await self._pause(_LOOK_S)
         self.world.repair()
         for node in self.world.nodes.values():
             for kept in node.kept.values():
                 kept.damaged = False
-        for index in [one for one in self.world.indices.values() if PIN in one.settings]:  # a rollback brings it back
+        for index in [one for one in self.world.indices.values() if PIN in one.settings]:  # a rollback restores the pin
             self.world.put_index_setting(index.name, PIN, None)
         self.invariants.note("a person repairs the hosts")
         if start and any(node.pid is None for node in self.world.nodes.values()):
@@ -210,7 +219,7 @@ class WayBackTrial(MishapTrial):
             await self._pause(_CALM_S)
 
     async def _use(self) -> None:
-        """Let the new version do what a rollback must undo."""
+        """Make random changes on the new version, which a rollback must undo."""
         for fault in self.dice.sample(_USES, self.dice.randint(0, len(_USES))):
             await self._happen(fault)
         if self.world.elected is not None and self.dice.random() < 1 / 2:
@@ -220,7 +229,7 @@ class WayBackTrial(MishapTrial):
         await self._pause(_LOOK_S)
 
     async def _calm_down(self, service: Service) -> None:
-        """End all faults, start the nodes that they have stopped, and let the runner clean up."""
+        """End all faults, start the nodes that they stopped, and wait for the runner to clean up."""
         self._waiting, self._armed = [], []
         await self._pause(_CALM_S)
         while self._faults and self._goes_on:

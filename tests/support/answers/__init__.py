@@ -1,4 +1,4 @@
-"""Scenes for real nodes, and their recorded answers."""
+"""Test scenarios (scenes) that run on real nodes, and their recorded responses."""
 
 import pytest
 

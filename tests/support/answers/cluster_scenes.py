@@ -1,4 +1,4 @@
-"""Scenes about nodes, settings, shards and votes."""
+"""Test scenarios for nodes, settings, shards and master voting."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ ON = "index.routing.allocation.require._name"
 
 
 async def scene_overview(stage: Stage) -> None:
-    """All that a check reads, of a cluster with closed, hidden, unassigned and dangling indices, and templates."""
+    """Read all inputs of a check from a cluster with templates and closed, hidden, unassigned and dangling indices."""
     facts = stage.facts
     await stage.index("books", {"number_of_shards": 2, "number_of_replicas": 1}, pages=2)
     await stage.index("lonely", {"number_of_replicas": 3})
@@ -46,7 +46,7 @@ async def scene_overview(stage: Stage) -> None:
         template = {"settings": {"number_of_replicas": 2}}
         await stage.do("PUT _component_template/part", {"template": template})
         await stage.do("PUT _index_template/new", {"index_patterns": ["new-*"], "template": template})
-        vectors = {"mappings": {"_meta": {"v": {"method": {"engine": "nmslib"}}}}}  # a real field needs the plugin k-NN
+        vectors = {"mappings": {"_meta": {"v": {"method": {"engine": "nmslib"}}}}}  # a real field needs the k-NN plugin
         await stage.do("PUT _index_template/vectors", {"index_patterns": ["v-*"], "template": vectors})
         await stage.do("PUT _template/vectors", {"index_patterns": ["w-*"], **vectors})
         await stage.index("ghost", {})
@@ -111,7 +111,7 @@ def _indices(stage: Stage, seen: Observation) -> None:
     facts, found = stage.facts, {index.name: index for index in seen.indices}
     books = found["books"]
     assert (books.primaries, books.replicas, books.closed, books.system) == (2, 1, False, False)
-    # Newer Elasticsearch numbers the formats of indices, and these numbers only say the major version.
+    # Newer Elasticsearch releases report an index format number, which only identifies the major version.
     made_on = Version(facts.version.major, 0, 0) if facts.since("8.9.0", None) else facts.version
     assert (books.created_by, books.created_on) == (facts.engine, made_on)
     assert found["shut"].closed
@@ -173,7 +173,7 @@ async def scene_nested_documents(stage: Stage) -> None:
 
 
 async def scene_security(stage: Stage) -> None:
-    """What only an administrator may read, and how the engines refuse a call."""
+    """Read the administrator-only security configuration, and check the error for a missing privilege."""
     if not stage.facts.secured:
         return
     with pytest.raises(EngineError, match=r"the account lacks the privilege cluster:admin/settings/update$"):
@@ -195,7 +195,7 @@ async def scene_security(stage: Stage) -> None:
 
 
 async def scene_adoption(stage: Stage) -> None:
-    """Who answers, and where the nodes are."""
+    """Read the cluster's identity and each node's reachability, address and directories."""
     reader, transport = stage.reader, stage.transports[READER]
     assert await cluster_name(transport)
     assert len(await reader.cluster_uuid() or "") == 22
@@ -225,13 +225,13 @@ async def scene_settings(stage: Stage) -> None:
     with pytest.raises(EngineError, match=r"returned 400: .*no\.such"):
         await engine.put_setting("persistent", "no.such", "1")
     assert await engine.jobs() == set()
-    with pytest.raises(EngineError) as refused:  # the test archives have no machine learning
+    with pytest.raises(EngineError) as refused:  # the test archives lack the machine learning module
         await engine.set_upgrade_mode("ml", on=True)
     assert refused.value.status in {400, 404, 405}, "after these, a task goes on"
 
 
 async def scene_explanations(stage: Stage) -> None:
-    """Copies that cannot leave, that have no place, and that may stay."""
+    """Explain the allocation of shard copies that cannot move, cannot be assigned, or can remain on their node."""
     engine, a, b = stage.upgrader, stage.a, stage.b
     await stage.index("pinned", {ON: a})
     await stage.index("lonely", {"number_of_replicas": 2})
@@ -257,7 +257,7 @@ async def scene_explanations(stage: Stage) -> None:
 
 
 async def scene_relocation(stage: Stage) -> None:
-    """A copy moves slowly, and arrives."""
+    """Observe a throttled shard relocation while it runs and after it completes."""
     engine, a, b = stage.upgrader, stage.a, stage.b
     await stage.set("cluster.routing.rebalance.enable", "none")
     await stage.index("moving", {ON: a}, pages=6)
@@ -282,7 +282,7 @@ async def scene_relocation(stage: Stage) -> None:
 
 
 async def scene_before_a_stop(stage: Stage) -> None:
-    """Retention leases, the flush, and a request of a client that is under way."""
+    """Exercise the calls that precede a node stop: flush, retention leases and in-flight client requests."""
     engine = stage.upgrader
     await stage.index("books", {"number_of_replicas": 1}, pages=3)
     await stage.index("lonely", {"number_of_replicas": 2})
@@ -328,7 +328,7 @@ def _is_master(name: str, found: Any) -> bool:
 
 
 async def scene_votes(stage: Stage) -> None:
-    """The elected master hands over, and takes over again."""
+    """Transfer the master role to the other node and back, using voting exclusions."""
     engine = stage.upgrader
     for old, new in ((stage.a, stage.b), (stage.b, stage.a)):
         if not await engine.exclude_from_voting(old):
@@ -343,7 +343,7 @@ async def scene_votes(stage: Stage) -> None:
 
 
 async def scene_hanging_node(stage: Stage) -> None:
-    """A node is still a member, but does not answer."""
+    """Query a cluster in which one node is still a member but does not respond."""
     transport = stage.transports[READER]
     await stage.reader.cluster_uuid()
     await stage.freeze(stage.b)

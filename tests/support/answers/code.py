@@ -1,4 +1,4 @@
-"""Finds the calls and the parsers in the source of `engine/`, so that a new one cannot be forgotten."""
+"""Discovery of the calls and parsers in `engine/`, so that new ones cannot go untested."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ Function = ast.FunctionDef | ast.AsyncFunctionDef
 
 
 def _functions(node: ast.AST, prefix: str) -> Iterator[tuple[str, Function]]:
-    """Yield functions and methods. Inner functions count as a part of them."""
+    """Yield the functions and methods under an AST node. Nested functions are not yielded separately."""
     for child in ast.iter_child_nodes(node):
         if isinstance(child, ast.ClassDef):
             yield from _functions(child, f"{prefix}{child.name}.")
@@ -31,7 +31,7 @@ def _functions(node: ast.AST, prefix: str) -> Iterator[tuple[str, Function]]:
 
 @cache
 def functions() -> dict[str, Function]:
-    """By names such as `parse.health` and `indices.RestIndices.count`."""
+    """Return the functions of `engine/` by qualified name, such as `parse.health` or `indices.RestIndices.count`."""
     files = sorted(FOLDER.glob("*.py"))
     return {name: one for file in files for name, one in _functions(ast.parse(file.read_text()), f"{file.stem}.")}
 
@@ -42,7 +42,7 @@ def _called(function: Function) -> set[str]:
 
 
 def constants() -> dict[int, str]:
-    """Return the names of the calls that are constants, by their `id`."""
+    """Return the names of the module-level `Call` constants, keyed by object ID."""
     found = {}
     for file in sorted(FOLDER.glob("*.py")):
         values = vars(importlib.import_module(f"shardlift.engine.{file.stem}"))
@@ -55,12 +55,12 @@ def constants() -> dict[int, str]:
 
 @cache
 def all_calls() -> set[str]:
-    """Return the constants that are a call, and the functions that build one."""
+    """Return the names of all `Call` constants and of the functions that build a `Call`."""
     return {*constants().values(), *(name for name, one in functions().items() if "Call" in _called(one))}
 
 
 def fields_of(function: Function) -> set[str]:
-    """Return the names that it looks up in JSON."""
+    """Return the JSON keys that a function looks up."""
     found: list[ast.expr] = []
     for node in ast.walk(function):
         if isinstance(node, ast.Subscript) and isinstance(node.ctx, ast.Load):
@@ -74,7 +74,7 @@ def fields_of(function: Function) -> set[str]:
 
 @cache
 def parsers() -> dict[str, Function]:
-    """Return the functions that get the engine's JSON, or that look up names."""
+    """Return the functions that take an engine's JSON response or look up JSON keys."""
 
     def reads(function: Function) -> bool:
         given = any("Json" in ast.unparse(one.annotation) for one in function.args.args if one.annotation)
@@ -85,13 +85,17 @@ def parsers() -> dict[str, Function]:
 
 @dataclass
 class Trace:
-    """`ran`: the functions of `engine/` that ran. `built`: each call that one has returned, with its name."""
+    """A trace of the function calls in `engine/`.
+
+    `ran`: the names of the functions that ran.
+    `built`: each `Call` that a function returned, with the function's name.
+    """
 
     ran: set[str] = field(default_factory=set)
     built: list[tuple[Call, str]] = field(default_factory=list)
 
     def name_of(self, call: Call, known: dict[int, str]) -> str:
-        """Return the name of a call that was sent. It may be a copy that accepts other statuses."""
+        """Return the name of a sent call, even if it is a copy that accepts different status codes."""
         if id(call) in known:
             return known[id(call)]
         return next(name for one, name in self.built if replace(one, answers=call.answers) == call)
@@ -99,7 +103,7 @@ class Trace:
 
 @contextmanager
 def traced() -> Iterator[Trace]:
-    """Watch this thread, and those that begin meanwhile."""
+    """Trace calls into `engine/` in this thread and in all threads started inside the block."""
     trace, folder = Trace(), str(FOLDER)
 
     def note(frame: FrameType, event: str, value: object) -> None:

@@ -1,4 +1,4 @@
-"""Scenes about the rebuilding of indices."""
+"""Test scenarios for index rebuilds."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ NEW = IndexBody("rebuilt-1-books", {"index.number_of_shards": "1", "index.number
 
 
 async def scene_rebuild(stage: Stage) -> None:
-    """An index is copied, and the copy takes its place. Without the module `reindex`, Shardlift copies itself."""
-    if not stage.facts.since("7.0.0"):  # Shardlift rebuilds no index there
+    """Copy an index and replace it with the copy. Without the reindex module, Shardlift copies the documents itself."""
+    if not stage.facts.since("7.0.0"):  # Shardlift does not rebuild indices on older versions
         return
     indices = stage.admin.indices
     await stage.index("books", {}, pages=1, aliases={"shelf": {}})
@@ -38,7 +38,7 @@ async def scene_rebuild(stage: Stage) -> None:
     task = await indices.begin_reindex("books", NEW.name, 10_000)
     if stage.facts.reindex:
         await stage.until(f"_tasks/{task}", lambda found: found["completed"])
-    while (state := await indices.reindex_task(task)).running:  # noqa: ASYNC110  (there is no event)
+    while (state := await indices.reindex_task(task)).running:  # noqa: ASYNC110  (no event to wait for)
         await asyncio.sleep(0.01)
     assert (state.copied, state.total, state.failure) == (11, 11, "")
     assert await indices.count(NEW.name) == 11
@@ -50,7 +50,10 @@ async def scene_rebuild(stage: Stage) -> None:
 
 
 async def scene_read_filters(stage: Stage) -> None:
-    """Shard statistics count nested documents. Only OpenSearch's security plugin has filters without a license."""
+    """Count documents and detect the security filters that hide them from an account.
+
+    Shard statistics include nested documents. Only OpenSearch's security plugin offers filters without a license.
+    """
     indices = stage.admin.indices
     assert await indices.read_filters() == ReadFilters()
     if not stage.facts.since("7.0.0"):
@@ -88,7 +91,7 @@ def _created(found: Any) -> int:
 
 
 async def scene_running_task(stage: Stage) -> None:
-    """A slow reindex is found and cancelled, another one fails, and a third one is unknown."""
+    """Find and cancel a slow reindex task, then query failed and unknown tasks."""
     if not stage.facts.reindex:
         return
     indices = stage.admin.indices
@@ -121,7 +124,7 @@ async def scene_running_task(stage: Stage) -> None:
 
 
 async def scene_refused_document(stage: Stage) -> None:
-    """Shardlift copies a document itself, and the new index refuses it."""
+    """Report a document that the new index rejects while Shardlift does the copying itself."""
     if stage.facts.reindex or not stage.facts.since("7.0.0"):
         return
     indices = stage.admin.indices
@@ -129,7 +132,7 @@ async def scene_refused_document(stage: Stage) -> None:
     await stage.do("PUT words/_doc/1?refresh=true", {"page": "no number"})
     await indices.create(NEW)
     task = await indices.begin_reindex("words", NEW.name, 1000)
-    while (state := await indices.reindex_task(task)).running:  # noqa: ASYNC110  (there is no event)
+    while (state := await indices.reindex_task(task)).running:  # noqa: ASYNC110  (no event to wait for)
         await asyncio.sleep(0.01)
     assert state.failure.startswith(f"{NEW.name} rejected the document 1: ")
     assert "failed to parse field [page]" in state.failure
@@ -145,7 +148,7 @@ async def scene_write_under_way(stage: Stage) -> None:
 
 
 async def scene_rollover(stage: Stage) -> None:
-    """An alias rolls over, and a data stream. The test archives of Elasticsearch have no data streams."""
+    """Roll over an alias and a data stream. The Elasticsearch test archives do not support data streams."""
     if not stage.facts.since("7.0.0"):
         return
     indices = stage.admin.indices
@@ -163,5 +166,5 @@ async def scene_rollover(stage: Stage) -> None:
     body = await indices.read(first)
     assert body is not None
     assert body.data_stream == "events"
-    with pytest.raises(EngineError):  # only Elasticsearch can exchange the indices of a data stream
+    with pytest.raises(EngineError):  # only Elasticsearch can replace the backing indices of a data stream
         await indices.replace_in_stream("events", first, "logs-000001")

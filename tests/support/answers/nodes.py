@@ -1,4 +1,7 @@
-"""Real clusters of two nodes for the scenes. They are secured, with the printed roles, if the test archive can be."""
+"""Real two-node clusters for recording responses.
+
+If the test archive supports security, it is enabled with the roles that Shardlift prints.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +34,7 @@ _OWN = {
     COMPARER: ("comparer", "The-last-horse-8"),
 }
 _LOGINS = {ADMIN: secured.ADMIN, READER: secured.LOGIN, **_OWN}
-# Without tombstones, the files of a deleted index are a dangling index.
+# Without tombstones, the files of a deleted index become a dangling index.
 _SETTINGS = """
 cluster.indices.tombstones.size: 0
 cluster.routing.allocation.awareness.attributes: rack
@@ -73,7 +76,10 @@ async def _plain(reference: str) -> AsyncIterator[Running]:
 
 
 def _log_in_everywhere(cluster: secured.SecuredCluster) -> None:
-    """A node's first check of a password is slow. A short request could time out, and then go unrecorded."""
+    """Authenticate every account on every node once.
+
+    A node's first password check is slow, so a request with a short timeout could fail and go unrecorded.
+    """
     with httpx.Client(verify=trusting(cluster.authority.file), timeout=60) as client:
         for node, login in itertools.product(cluster.nodes, _LOGINS.values()):
             client.get(node.url, auth=login)

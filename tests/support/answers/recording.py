@@ -1,4 +1,4 @@
-"""What one engine answered in all scenes, as files in tests/data/answers, and transports that write and replay it."""
+"""Recorded engine responses in tests/data/answers, and the transports that record and replay them."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from shardlift.model import EngineKind, Version
 from tests.support.engine.cluster import shared_images
 
 DATA = Path(__file__).parents[2] / "data" / "answers"
-FOLDER = "/srv/test"  # stands for the folder of the nodes
+FOLDER = "/srv/test"  # placeholder for the nodes' directory
 HOW = "record again with `PYTHONPATH=. .venv/bin/python tools/record_answers.py`"
 LOGINS = "reader", "upgrader", "restorer", "manager", "comparer", "admin"
 READER, UPGRADER, RESTORER, MANAGER, COMPARER, ADMIN = LOGINS
@@ -30,7 +30,12 @@ READER, UPGRADER, RESTORER, MANAGER, COMPARER, ADMIN = LOGINS
 
 @dataclass(frozen=True)
 class Facts:
-    """A cluster of two nodes. `a` is the elected master. `reindex`: it has this module. `folder`: of all its files."""
+    """Metadata of the two-node cluster used for a recording.
+
+    `a`: the elected master.
+    `reindex`: whether the reindex module is installed.
+    `folder`: the directory that contains all of the cluster's files.
+    """
 
     reference: str
     a: str
@@ -49,14 +54,18 @@ class Facts:
         return Version.parse(self.reference.partition(":")[2])
 
     def since(self, elasticsearch: str | None, opensearch: str | None = "1.0.0") -> bool:
-        """Return whether the release is at least that of its engine. None: no release of this engine is."""
+        """Return whether the version is at least the minimum given for its engine. None excludes that engine."""
         first = elasticsearch if self.engine is EngineKind.ELASTICSEARCH else opensearch
         return first is not None and self.version >= Version.parse(first)
 
 
 @dataclass(frozen=True)
 class Exchange:
-    """`by`: one of LOGINS. `answer`: JSON, or None if the answer had no body."""
+    """A recorded request and its response.
+
+    `by`: the account, one of `LOGINS`.
+    `answer`: the JSON body, or None if the response had no body.
+    """
 
     by: str
     request: str
@@ -65,14 +74,14 @@ class Exchange:
 
 
 def request_of(call: Call) -> str:
-    """Return the call as one line, without the time limits that the transport adds."""
+    """Format a call as one line, without the timeouts that the transport adds."""
     body = json.dumps(call.body) if isinstance(call.body, Mapping) else call.body
     query = urlencode(call.params, safe="*,[]/:>=")
     return f"{call.method} {call.path}{'?' if query else ''}{query}{'' if body is None else f' {body}'}"
 
 
 class Recorder(Transport):
-    """Sends calls to real nodes, and gives each exchange to `note`."""
+    """A transport that sends calls to real nodes and passes each request and response to a callback."""
 
     def __init__(
         self,
@@ -92,7 +101,7 @@ class Recorder(Transport):
 
 
 class Player(Transport):
-    """Answers each request as the engine did, in the same order. `sent` gets the login and the call."""
+    """A transport that replays recorded responses in order, and appends each account and call to `sent`."""
 
     def __init__(self, facts: Facts, by: str, known: Sequence[Exchange], sent: list[tuple[str, Call]]) -> None:
         super().__init__({name: f"http://{name}.invalid" for name in (facts.a, facts.b)}, request_timeout_s=60)
@@ -104,7 +113,7 @@ class Player(Transport):
         found = next((one for one in self._left if one.request == request), None)
         if found is None:
             pytest.fail(f"{self._facts.reference} has never answered this request of the {self._by}: {request}; {HOW}")
-        if call is not calls.IDENTITY:  # how often it is sent depends on the clock
+        if call is not calls.IDENTITY:  # the number of identity requests depends on timing
             self._left.remove(found)
         self._sent.append((self._by, call))
         return found.status, "", "" if found.answer is None else json.dumps(found.answer)
@@ -128,16 +137,17 @@ def exchanges(reference: str, scene: str = "*") -> list[Exchange]:
 
 
 def answer_to(reference: str, scene: str, call: Call) -> Any:
-    """Return the first answer to this call in a scene."""
+    """Return the first response recorded for a call in the given scenario."""
     found = [one.answer for one in exchanges(reference, scene) if one.request == request_of(call)]
     assert found, f"{reference} has never answered {request_of(call)} in the scene {scene}; {HOW}"
     return found[0]
 
 
 def save(facts: Facts, scenes: Mapping[str, Sequence[Exchange]], *, whole: bool = True) -> None:
-    """Replace the files of this release. They do not say where its nodes were.
+    """Replace the recordings of a release, with local paths replaced by placeholders.
 
-    Without `whole`, the other scenes stay, and these get their names for the nodes and the folder of repositories.
+    If `whole` is false, the other scenes are kept, and the new ones take over their node names and repository
+    directory.
     """
     before = facts if whole else facts_of(facts.reference)
     same = {facts.a: before.a, facts.b: before.b, facts.repositories: before.repositories}
@@ -145,7 +155,7 @@ def save(facts: Facts, scenes: Mapping[str, Sequence[Exchange]], *, whole: bool 
     def line(value: Facts | Exchange) -> str:
         text = json.dumps(asdict(value), separators=(",", ":"))
         text = re.sub("|".join(map(re.escape, same)), lambda found: same[found[0]], text)
-        text = re.sub(r"/tmp/(elasticsearch|opensearch)-\d+", f"{FOLDER}/tmp", text)  # in the arguments of the JVM
+        text = re.sub(r"/tmp/(elasticsearch|opensearch)-\d+", f"{FOLDER}/tmp", text)  # in the JVM arguments
         return text.replace(facts.folder, FOLDER).replace(str(shared_images()), f"{FOLDER}/images") + "\n"
 
     folder = _folder(facts.reference)

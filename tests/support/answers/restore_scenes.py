@@ -1,4 +1,4 @@
-"""Scenes about the ways back: restores, repositories that are registered again, and the privileges for both."""
+"""Test scenarios for recovery: restores, repository re-registration, and the privileges that both need."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ async def _saved(stage: Stage, **settings: str) -> None:
 
 
 async def scene_restore(stage: Stage) -> None:
-    """A partial snapshot with an alias, a data stream, and an index that no node may take."""
+    """Restore from a partial snapshot with an alias, a data stream, and an index that cannot be allocated."""
     restores, streams = stage.restorer.restores, ("events",) if stage.facts.since(None) else ()
     await stage.index("books", {"number_of_shards": 2}, pages=1, aliases={"shelf": {}})
     await stage.index("films", {}, pages=1, aliases={"cinema": {}})
@@ -97,7 +97,7 @@ def _has_ended(state: Any) -> bool:
 
 
 async def scene_broken_restore(stage: Stage) -> None:
-    """The repository has lost files, so each try of the shard fails."""
+    """Restore from a repository with missing files, so that every attempt to recover the shard fails."""
     await stage.index("books", {"index.allocation.max_retries": 1}, pages=1)
     await _saved(stage)
     await stage.damage("own")
@@ -110,7 +110,7 @@ async def scene_broken_restore(stage: Stage) -> None:
 
 
 async def scene_running_restore(stage: Stage) -> None:
-    """While a restore runs, the engine does not let its repository go."""
+    """Re-register a repository during a restore, when the engine refuses to unregister it."""
     await stage.index("books", {}, mappings=_UNPARSED if stage.facts.since("7.0.0") else {"_doc": _UNPARSED})
     for number in range(9):
         await stage.do(f"PUT books/_doc/{number}?refresh=true", {"noise": secrets.token_urlsafe(24_000)})
@@ -118,7 +118,7 @@ async def scene_running_restore(stage: Stage) -> None:
     engine = stage.restorer
     definitions = await engine.repository_definitions()
     await engine.register_again("own", definitions["own"])
-    await stage.do("DELETE _snapshot/own")  # as a crash between the two requests leaves it
+    await stage.do("DELETE _snapshot/own")  # simulate a crash between the two requests
     await engine.register_again("own", definitions["own"])
     bad = await _refusal(engine.register_again("bad", {"type": "fs", "settings": {"location": "/nowhere"}}))
     await engine.restores.begin(_copies("books"))
@@ -136,7 +136,7 @@ async def scene_running_restore(stage: Stage) -> None:
 
 
 async def scene_way_back_privileges(stage: Stage) -> None:
-    """On Elasticsearch, the role for upgrades allows both ways back."""
+    """Detect missing privileges for restores and rollbacks. On Elasticsearch, the upgrade role allows both."""
     facts = stage.facts
     await stage.index("books", {})
     await _saved(stage)
@@ -162,7 +162,10 @@ async def scene_way_back_privileges(stage: Stage) -> None:
 
 
 async def scene_objects(stage: Stage) -> None:
-    """What Shardlift reads of an object creates it again. The test archives have no scripts and no lifecycles."""
+    """Recreate pipelines, templates and aliases from the definitions that Shardlift reads.
+
+    The test archives support neither stored scripts nor lifecycle policies.
+    """
     facts, objects = stage.facts, stage.manager.objects
     typeless, fields = facts.since("7.0.0"), {"properties": {"code": {"type": "keyword"}}}
     cheap: dict[str, object] = {"filter": {"match_all": {}}}
@@ -218,7 +221,7 @@ async def _delete_own(stage: Stage, kinds: list[ObjectKind]) -> None:
 
 
 async def scene_replacing_restore(stage: Stage) -> None:
-    """A safety snapshot, and a restore over a closed index."""
+    """Take a safety snapshot, then restore over a closed index."""
     engine = stage.manager
     await stage.index("books", {}, pages=1)
     await _saved(stage)

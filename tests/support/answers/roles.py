@@ -1,4 +1,4 @@
-"""Which calls the printed roles must allow: all but those that are named here."""
+"""Exceptions to the rule that the security roles printed by Shardlift allow every engine call."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from http import HTTPStatus
 
 from tests.support.answers.recording import ADMIN, MANAGER, RESTORER, Exchange
 
-# The calls that no printed role allows, by what needs them. docs/connect.md says so.
+# The calls that no printed role allows, grouped by the feature that needs them. Documented in docs/connect.md.
 BEYOND = {
     "the repository of a local cluster": {"snapshots.add_repository_call"},
     "`reindex`": {
@@ -24,18 +24,21 @@ BEYOND = {
 }
 _EXPECTED = (
     "GET /_plugins/_security/api/validate",  # no role can allow it; the rule security_documents_current warns
-    'PUT /_cluster/settings {"persistent": {"refused"',  # a scene shows how the engines refuse
+    'PUT /_cluster/settings {"persistent": {"refused"',  # a scene records the permission error
     "POST /_snapshot/denied/_verify",  # a scene shows that the read-only role cannot verify
     "GET /_plugins/_security/api/roles",  # the filters of a role that cannot be read count as unknown
     "GET /_plugins/_security/api/securityconfig",  # the check reports that it cannot read the login methods
-    "DELETE /_snapshot/%23",  # it only asks for a privilege
+    "DELETE /_snapshot/%23",  # only probes for a privilege
 )
-_ONLY_RESTORER = ("POST /_snapshot/own/all/_restore", "PUT /_snapshot/own?")  # a scene shows that others may not
+_ONLY_RESTORER = ("POST /_snapshot/own/all/_restore", "PUT /_snapshot/own?")  # a scene records the denials
 _ONLY_MANAGER = ("GET /_alias",)  # a restore reports that it was refused
 
 
 def refusals(found: Iterable[Exchange]) -> list[str]:
-    """Return what the engine has refused to a printed role. It may hide that among the failures of single nodes."""
+    """Return the requests that the engine unexpectedly denied to a non-admin account.
+
+    A denial can also be hidden among the per-node failures of a successful response.
+    """
     return [
         f"{one.by}: {one.request}: {json.dumps(one.answer)}"
         for one in found

@@ -1,4 +1,4 @@
-"""Scenes about what a comparison reads of a cluster."""
+"""Test scenarios for the data that a comparison reads from a cluster."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ _ODD = "a], source[b"
 
 
 async def scene_samples(stage: Stage) -> None:
-    """One index needs a scroll, and one has too few documents for that."""
+    """Sample documents from an index that requires scrolling and from one that is too small for it."""
     if not stage.facts.since("7.0.0"):
-        return  # nobody compares it
+        return  # comparisons do not support older versions
     analysis = {"analyzer": {"plain": {"tokenizer": "standard", "filter": ["lowercase"]}}}
     mappings = {"properties": {"page": {"type": "long"}, "notes": {"type": "object"}}}
     await stage.index("books", {"analysis": analysis}, pages=3, mappings=mappings, aliases={"shelf": {}})
@@ -26,7 +26,7 @@ async def scene_samples(stage: Stage) -> None:
 
 
 async def scene_searches(stage: Stage) -> None:
-    """A search waits for a node that hangs."""
+    """Capture a running search that is blocked by an unresponsive node."""
     if not stage.facts.since("7.0.0"):
         return
     assert await stage.reader.samples.searches() == []

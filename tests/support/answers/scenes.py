@@ -1,8 +1,8 @@
-"""Scenes bring a cluster into a state, use Shardlift's client, and assert what it reads.
+"""Registry of scenes: test scenarios that set up a cluster, call Shardlift's client and check the results.
 
-The same code runs on real nodes, where it is recorded, and in `make test` on the recorded answers. Use the weakest
-login with which Shardlift makes the call: `reader` for `check URL`, `upgrader` for tasks, `restorer` for the ways
-back, `manager` for the role shardlift_restore, `comparer` for samples, else `admin`.
+The same code runs on real nodes, where it is recorded, and in `make test` against the recorded responses. Use the least
+privileged account with which Shardlift makes the call: `reader` for `check URL`, `upgrader` for tasks, `restorer` for
+recovery, `manager` for the shardlift_restore role, `comparer` for samples, and otherwise `admin`.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ SCENES: dict[str, Callable[[Stage], Awaitable[None]]] = {
 
 
 async def play_all(cluster: Running, names: Iterable[str] = SCENES) -> dict[str, list[Exchange]]:
-    """Play each scene on real nodes. Return the exchanges of those that have any."""
+    """Run the scenarios on real nodes and return their requests and responses, omitting scenarios that sent none."""
     found: dict[str, list[Exchange]] = {name: [] for name in names}
     for name, exchanges in found.items():
         async with live(cluster, exchanges) as stage:

@@ -1,4 +1,4 @@
-"""Scenes about repositories and snapshots."""
+"""Test scenarios for repositories and snapshots."""
 
 from __future__ import annotations
 
@@ -15,12 +15,15 @@ _UNPARSED = {"enabled": False}
 
 
 def _own(indices: Iterable[str]) -> list[str]:
-    """Elasticsearch adds its system indices to each snapshot."""
+    """Return the sorted index names without the system indices, which Elasticsearch adds to every snapshot."""
     return sorted(name for name in indices if not name.startswith("."))
 
 
 async def scene_backups(stage: Stage) -> None:
-    """Two snapshots, of which the newer one is the first by name, a restored index, and a repository for reading."""
+    """Read the backup status of a cluster with two snapshots, a restored index and a read-only repository.
+
+    The newer snapshot sorts first by name.
+    """
     admin, place = stage.admin, f"{stage.facts.repositories}/backups"
     await stage.index("books", {"number_of_shards": 2}, pages=1)
     await stage.index("films", {}, pages=1)
@@ -32,10 +35,10 @@ async def scene_backups(stage: Stage) -> None:
     for name, indices in (("z-old", "books,fil*"), ("a-new", "books")):
         await admin.take_snapshot("own", name, indices)
         await stage.until("_snapshot/_status", lambda found: not found["snapshots"])
-    await admin.take_snapshot("own", "a-new", "books")  # as if its answer had been lost
+    await admin.take_snapshot("own", "a-new", "books")  # retry, as if the response had been lost
     await stage.do("DELETE films")
     await stage.do("POST _snapshot/own/z-old/_restore?wait_for_completion=true", {"indices": "films"})
-    await stage.index("later", {"index.routing.allocation.exclude.snapshot": "x"})  # it passes the filter for mounts
+    await stage.index("later", {"index.routing.allocation.exclude.snapshot": "x"})  # matches the filter for mounts
     await stage.do("PUT _snapshot/theirs", {"type": "fs", "settings": {"location": place, "readonly": True}})
 
     seen = await stage.reader.observe(backups=True)
@@ -59,9 +62,12 @@ async def scene_backups(stage: Stage) -> None:
 
 
 async def scene_running_snapshot(stage: Stage) -> None:
-    """Now the master asks the nodes in the name of the caller, which needs another privilege."""
+    """Query a cluster while a snapshot is running.
+
+    In this state the master queries the nodes on behalf of the caller, which requires an additional privilege.
+    """
     await stage.index("books", {}, mappings=_UNPARSED if stage.facts.since("7.0.0") else {"_doc": _UNPARSED})
-    for number in range(9):  # many small files: the snapshot takes a minute, but can end after each of them
+    for number in range(9):  # many small files: the snapshot takes a minute, but can be aborted after each file
         await stage.do(f"PUT books/_doc/{number}?refresh=true", {"noise": secrets.token_urlsafe(24_000)})
     slow = {"location": f"{stage.facts.repositories}/slow", "max_snapshot_bytes_per_sec": "4kb"}
     await stage.admin.add_repository("slow", slow)
@@ -85,7 +91,7 @@ async def scene_running_snapshot(stage: Stage) -> None:
 
 
 async def scene_repository_verification(stage: Stage) -> None:
-    """A shared directory, and a relative location, which each node resolves to a directory of its own."""
+    """Verify a repository in a shared directory, and one whose relative path differs on each node."""
     shared = f"{stage.facts.repositories}/verified"
     for name, location in (("shared", shared), ("denied", f"{shared}-too"), ("unshared", "relative")):
         await stage.do(f"PUT _snapshot/{name}?verify=false", {"type": "fs", "settings": {"location": location}})

@@ -1,4 +1,4 @@
-"""Where a scene plays: on real nodes, or on what they have answered."""
+"""The context in which a test scenario runs: real nodes or their recorded responses."""
 
 from __future__ import annotations
 
@@ -44,9 +44,9 @@ _WAIT_S = 90
 
 
 class Stage:
-    """Shardlift's client with six logins: the printed roles, and an administrator.
+    """Engine clients for six accounts (an administrator and the printed roles), and cluster setup methods.
 
-    The methods bring the cluster into a state. Here they do nothing, because the answers are known.
+    The setup methods do nothing in this base class, which is used to replay recorded responses.
     """
 
     def __init__(self, facts: Facts, transports: Mapping[str, Transport]) -> None:
@@ -61,28 +61,28 @@ class Stage:
             await engine.close()
 
     async def do(self, request: str, body: object = None) -> None:
-        """Send a request, such as `PUT books`. A text as body has lines of JSON."""
+        """Send a request, such as `PUT books`. A string body is newline-delimited JSON."""
 
     async def until(self, path: str, good: Callable[[Any], object]) -> None:
-        """Wait for a good answer."""
+        """Poll a path until its response satisfies the condition."""
 
     async def begin(self, request: str, body: object = None) -> None:
-        """Send a request, and do not wait for its answer before the scene ends."""
+        """Send a request in the background, without waiting for its response."""
 
     async def lose(self, index: str) -> None:
-        """Delete the index, but leave its files on the nodes until the scene ends."""
+        """Delete the index, but leave its files on the nodes until the scenario ends."""
 
     async def damage(self, repository: str) -> None:
-        """Delete the files with the documents of all snapshots. `repository`: the name of its folder."""
+        """Delete the data files of all snapshots in a repository, given its directory name."""
 
     async def freeze(self, node: str) -> None:
-        """Let the node hang until the scene ends."""
+        """Suspend the node's process until the scenario ends."""
 
     async def calm(self) -> None:
         await self.until("_cluster/health?wait_for_events=languid", _is_calm)
 
     async def index(self, name: str, settings: Mapping[str, object], pages: int = 0, **more: object) -> None:
-        """Create an index of one shard without a replica, unless `settings` differ. A page has ten documents."""
+        """Create an index with `pages` batches of ten documents. The default is one shard and no replicas."""
         await self.do(f"PUT {name}", {"settings": {"number_of_shards": 1, "number_of_replicas": 0, **settings}, **more})
         await self.calm()
         for page in range(pages):
@@ -101,11 +101,11 @@ def _is_calm(health: Any) -> bool:
 
 @asynccontextmanager
 async def replayed(reference: str, scene: str, sent: list[tuple[str, Call]]) -> AsyncIterator[Stage]:
-    """Yield a stage with the recorded answers. `sent` gets each call with its login."""
+    """Yield a context that replays recorded responses. Each call is appended to `sent` with its account."""
     facts, known = facts_of(reference), exchanges(reference, scene)
     stage = Stage(facts, {by: Player(facts, by, known, sent) for by in LOGINS})
     try:
-        with patch.object(snapshots, "_KNOWN", Cache(100)):  # as in a new process; it would save requests
+        with patch.object(snapshots, "_KNOWN", Cache(100)):  # start with an empty cache, so that no request is skipped
             yield stage
     finally:
         await stage.close()
@@ -113,7 +113,11 @@ async def replayed(reference: str, scene: str, sent: list[tuple[str, Call]]) -> 
 
 @dataclass(frozen=True)
 class Running:
-    """Real nodes. `urls`: by name, the elected master first. `logins`: user and password by login, if it is secured."""
+    """A running cluster from which responses are recorded.
+
+    `urls`: the node URLs by name, with the elected master first.
+    `logins`: the user name and password of each account, if security is enabled.
+    """
 
     facts: Facts
     urls: Mapping[str, str]
@@ -155,7 +159,7 @@ class _Live(Stage):
 
     async def begin(self, request: str, body: object = None) -> None:
         async def send() -> None:
-            with suppress(AssertionError):  # it ends when its index is deleted
+            with suppress(AssertionError):  # the request fails when its index is deleted
                 await self.send(request, body)
 
         task = asyncio.create_task(send())
@@ -184,7 +188,7 @@ class _Live(Stage):
         self._end.callback(os.kill, found["jvm"]["pid"], signal.SIGCONT)
 
     async def tidy(self) -> None:
-        """Remove all that an earlier scene has left."""
+        """Remove the settings, tasks, snapshots and indices left by earlier scenarios."""
         await self.until("_cluster/health", lambda health: health["number_of_nodes"] == 2)
         await self.do("PUT _cluster/settings", {layer: {"*": None} for layer in ("persistent", "transient")})
         await self.do("POST _tasks/_cancel?actions=*reindex")
@@ -207,7 +211,7 @@ def _folders_of(uuid: str, data: list[Path]) -> list[Path]:
 
 
 def _copy(folder: Path, to: str) -> None:
-    subprocess.run(["cp", "-a", str(folder), to], check=True)  # with its owner
+    subprocess.run(["cp", "-a", str(folder), to], check=True)  # preserves ownership
 
 
 def _delete(folder: Path, pattern: str) -> None:
@@ -222,7 +226,7 @@ def _empty(folder: Path) -> None:
 
 @asynccontextmanager
 async def live(running: Running, found: list[Exchange]) -> AsyncIterator[Stage]:
-    """Yield a stage on an empty cluster. `found` gets each exchange of Shardlift's clients."""
+    """Yield a context for an empty real cluster, and append the clients' requests and responses to the given list."""
     async with running.client() as client, AsyncExitStack() as end:
         stage = _Live(running, found, client, end)
         end.push_async_callback(stage.close)

@@ -1,1 +1,1 @@
-"""Servers and clients for tests of the APIs and the page."""
+"""Servers and clients for testing the APIs and the web UI."""

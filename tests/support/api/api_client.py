@@ -1,4 +1,4 @@
-"""A real service with its API and a client. The test moves the clock."""
+"""A test client for the API of a real service, with a manually advanced clock."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ BASE = "http://shardlift.test"
 
 
 class HandClock:
-    """A clock that only the test moves."""
+    """A clock that advances only when the test tells it to."""
 
     def __init__(self) -> None:
         self.at = datetime(2026, 11, 24, 12, 0, tzinfo=UTC)
@@ -50,7 +50,7 @@ class HandClock:
 
 @dataclass
 class ApiClient:
-    """The API with a client. `call` signs requests with the key `who`, or sends its token."""
+    """An in-process API client. `call` signs each request with the given key, or sends the key's token."""
 
     service: Service
     app: FastAPI
@@ -82,7 +82,7 @@ class ApiClient:
 
 @asynccontextmanager
 async def open_api(home: Path, backend: Any = None, clock: Any = None, **settings: Any) -> AsyncIterator[ApiClient]:
-    """Yield the API. `backend` None: the usual backend, without clusters."""
+    """Yield a client for an in-process API. If `backend` is None, use the default backend without clusters."""
     clock = clock or HandClock()
     made = Settings(home=home, database_url=url_of(home), **settings)
     await asyncio.to_thread(copy_database, made.database_path)
@@ -91,7 +91,7 @@ async def open_api(home: Path, backend: Any = None, clock: Any = None, **setting
         database = postgresql.connect(made.database_url)
         database.listen()
     else:
-        # Statements in the thread of the loop take half as long as in another one.
+        # Statements run twice as fast in the event loop's thread as in a worker thread.
         database = connect(made.database_path, lambda: SynchronousConnection(made.database_path, OpenGate()))
     service = Service(database, backend or open_backend(made), made, clock, "test:1")
     try:
@@ -106,7 +106,7 @@ def clusters(who: Credentials) -> str:
 
 
 def assert_error(response: httpx.Response, status: int, code: str) -> dict[str, Any]:
-    """Every error has its status, its code, all four keys, a request id, and no traceback."""
+    """Assert that an error response has the given status and code, all four keys, a request ID and no traceback."""
     assert (response.status_code, response.json()["error_code"]) == (status, code), response.text
     body: dict[str, Any] = response.json()
     assert body["errCode"] == code

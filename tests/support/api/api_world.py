@@ -1,4 +1,4 @@
-"""A project with a simulated cluster, behind the real service and API. One service has the projects of many tests."""
+"""A test project with a simulated cluster behind the real API. Many tests share one service."""
 
 from __future__ import annotations
 
@@ -21,7 +21,10 @@ OLD, NEW = "opensearch:2.19.4", "opensearch:3.4.0"
 
 @dataclass
 class World:
-    """`call` asks as `mine`, the owner of `cluster`. No runner works here, so a new task stays RUNNING."""
+    """A project with one cluster. Requests are sent with the project's credentials, `mine`.
+
+    There is no task runner, so new tasks stay RUNNING.
+    """
 
     api: ApiClient
     mine: Credentials
@@ -36,7 +39,7 @@ class World:
         return self.service.backend.image(NEW)
 
     def path(self, rest: str = "") -> str:
-        """Return a path of CSS below the cluster."""
+        """Return the cluster's CSS API path, followed by an optional suffix."""
         return f"/v1.0/{self.mine.project_id}/clusters/{self.cluster.id}{rest}"
 
     async def call(
@@ -49,7 +52,7 @@ class World:
         raw: bytes = b"",
         token: bool = False,
     ) -> httpx.Response:
-        """Send a JSON `body`, or `raw` bytes."""
+        """Send an authenticated request with a JSON `body` or `raw` bytes."""
         path += f"?{httpx.QueryParams(query)}" if query else ""  # type: ignore[arg-type]
         raw = raw if body is None else json.dumps(body).encode()
         return await self.api.call(self.mine, method, path, token=token, body=raw)

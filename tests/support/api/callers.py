@@ -1,4 +1,4 @@
-"""Callers at each permission level, and the permissions that the manual gives them."""
+"""Test callers for each permission level, and the permissions that the manual grants them."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ STATED = {right: row[0] for row in rows("docs/security.md", "|".join(LEVELS)) fo
 
 @dataclass
 class Caller:
-    """Somebody with a browser, and perhaps with a token and a key."""
+    """A user with a browser session and, optionally, a token and an access key."""
 
     browser: Browser
     token: str = ""
@@ -72,7 +72,7 @@ def is_refusal(answer: httpx.Response) -> bool:
 async def add_cluster_over_ssh(world: World) -> Cluster:
     cluster = replace(make_cluster(world.mine.project_id, world.target, "far"), driver="ssh")
     nodes = tuple(replace(node, rest_url=f"http://{node.address}:9200") for node in cluster.nodes)
-    cluster = replace(cluster, nodes=nodes)  # as after an adoption: their addresses are not ours to give out
+    cluster = replace(cluster, nodes=nodes)  # as after an adoption: Shardlift does not allocate these addresses
     access = Access((), ssh=SshLogin(None, None, {node.name: "opensearch" for node in cluster.nodes}))
     sealed = seal_access(Encryption(world.service.settings.master_key_path), cluster, access)
     await world.service.store.add_cluster(cluster := replace(cluster, access=sealed))

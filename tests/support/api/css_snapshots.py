@@ -1,4 +1,4 @@
-"""Snapshot requests of the CSS API."""
+"""Helpers for the snapshot endpoints of the CSS API."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ TAKE, LIST, POLICY = "/index_snapshot", "/index_snapshots", "/index_snapshot/pol
 
 
 async def taken(world: World, name: str) -> dict[str, Any]:
-    """Take a snapshot of everything, and wait for its end."""
+    """Take a snapshot of all indices and wait for it to finish."""
     answer = await world.call("POST", world.path(TAKE), body={"name": name, "description": "by hand"})
     assert answer.status_code == 201, answer.text
     assert answer.json()["backup"]["name"] == name

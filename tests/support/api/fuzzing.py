@@ -1,6 +1,6 @@
-"""The whole API with a real service and simulated clusters, for generated requests.
+"""The complete API with a real service and simulated clusters, as a target for fuzzing.
 
-The generator of requests is synchronous, so the service runs in its own thread.
+The request generator is synchronous, so the service runs in a separate thread.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from shardlift.system.clock import SystemClock
 from tests.support.api.api_client import BASE, open_api
 from tests.support.clusters.samples import make_task
 
-# Each worker collects the tests, and this library takes seconds to import. So only the functions that need it do.
+# Imported lazily, because the import takes seconds and every pytest worker collects the tests.
 if TYPE_CHECKING:
     from schemathesis import Case
     from schemathesis.schemas import APIOperation
@@ -39,13 +39,13 @@ T = TypeVar("T")
 
 OLD, NEW = "opensearch:2.19.4", "opensearch:3.4.0"
 _CALL_TIMEOUT_S = 60
-# The signature adds these headers.
+# Authentication adds these headers.
 _CREDENTIALS = {"authorization", "x-auth-token"}
 
 
 @cache
 def document() -> dict[str, Any]:
-    """Return the OpenAPI document, which is the same for every home."""
+    """Return the OpenAPI document, which is the same for every state directory."""
 
     async def read(home: Path) -> dict[str, Any]:
         async with open_api(home) as api:
@@ -57,7 +57,7 @@ def document() -> dict[str, Any]:
 
 @cache
 def operations() -> dict[str, APIOperation[Any, Any, Any, Any]]:
-    """Return the calls by name, for example `GET /api/v1/images`."""
+    """Return the API operations by name, for example `GET /api/v1/images`."""
     import schemathesis  # noqa: PLC0415
 
     found = (result.ok() for result in schemathesis.openapi.from_dict(document()).get_all_operations())
@@ -65,7 +65,7 @@ def operations() -> dict[str, APIOperation[Any, Any, Any, Any]]:
 
 
 def assert_documented(case: Case, answer: httpx.Response) -> None:
-    """Assert that the document has this answer: status, headers and body."""
+    """Assert that the response's status, headers and body conform to the OpenAPI document."""
     from schemathesis.checks import not_a_server_error  # noqa: PLC0415
     from schemathesis.specs.openapi import checks  # noqa: PLC0415
 
@@ -81,7 +81,7 @@ def assert_documented(case: Case, answer: httpx.Response) -> None:
 
 @dataclass
 class Stage:
-    """An API with two projects. `ids`: existing values for each path parameter, in several states."""
+    """An API with two projects. `ids` maps each path parameter to existing resources in various states."""
 
     app: FastAPI
     mine: Credentials
@@ -147,7 +147,7 @@ def _signable(headers: dict[str, str]) -> dict[str, str]:
 
 @contextmanager
 def open_stage(home: Path) -> Iterator[Stage]:
-    """Yield the API. Start and end have time limits."""
+    """Run the API in a background thread, with timeouts for startup and shutdown."""
     ready: list[Stage | BaseException] = []
     started, over = threading.Event(), asyncio.Event()
 
@@ -160,7 +160,7 @@ def open_stage(home: Path) -> Iterator[Stage]:
     def body() -> None:
         try:
             asyncio.run(live())
-        except BaseException as error:  # noqa: BLE001  (the test's thread raises it)
+        except BaseException as error:  # noqa: BLE001  (re-raised in the test thread)
             ready.append(error)
         finally:
             started.set()

@@ -40,8 +40,8 @@ class Views:
         return (await self.call("GET", path)).raise_for_status().json()
 
     async def page(self, path: str) -> str:
-        """Return its words."""
-        self.app.state.renderings.changed()  # the server shares a rendering for a moment
+        """Return the text of a web UI page, without HTML tags."""
+        self.app.state.renderings.changed()  # the server caches rendered pages briefly
         html = (await self.browser.get(path)).raise_for_status().text
         return " ".join(re.sub(r"<[^>]*>", "", html).split())
 

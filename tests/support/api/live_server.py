@@ -22,10 +22,9 @@ _COMMAND_TIMEOUT_S = 120
 
 @dataclass(frozen=True, slots=True)
 class Live:
-    """The server upgrades `cluster_id` with the task `task_id`, which must succeed.
+    """A server process that is upgrading `cluster_id` with the task `task_id`, which must succeed.
 
-    Attacks may change the others: the cluster `idle_id`, and `waiting_id`, a task of a third cluster that waits for
-    approval.
+    Tests may modify the cluster `idle_id` and the task `waiting_id`, which is waiting for approval on a third cluster.
     """
 
     process: subprocess.Popen[str]
@@ -45,13 +44,17 @@ class Live:
         return parsed.host, parsed.port
 
     def client(self, timeout_s: float = 30) -> httpx.Client:
-        """Return a well-behaved client of the project."""
+        """Return an ordinary HTTP client that authenticates with the project's token."""
         return httpx.Client(base_url=self.url, headers={"X-Auth-Token": self.token}, timeout=timeout_s)
 
 
 @contextmanager
 def upgrading(home: Path, *, descriptors: int, speed: int, **settings: str) -> Iterator[Live]:
-    """Yield a server with so many file descriptors. `speed`: simulated seconds per second."""
+    """Yield a server with an upgrade in progress.
+
+    `descriptors`: the limit on open files.
+    `speed`: simulated seconds per real second.
+    """
     server = (sys.executable, "-m", "shardlift", "serve", "--port", "0")
     with (home / "server.log").open("w") as log:
         process = subprocess.Popen(
@@ -101,7 +104,7 @@ def _call(client: httpx.Client, path: str, body: dict[str, Any]) -> dict[str, An
 
 
 def _listening(process: subprocess.Popen[str], home: Path) -> str:
-    """Wait until the server answers, and return its URL."""
+    """Wait until the server responds, and return its URL."""
     transport = httpx.HTTPTransport(retries=0)
     with httpx.Client(transport=transport, timeout=5) as client:
         for _ in range(10 * _COMMAND_TIMEOUT_S):

@@ -1,4 +1,4 @@
-"""A browser without scripts, for the page of an app in this process."""
+"""A minimal browser without JavaScript, for testing the web UI in-process."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ BASE = "http://localhost"
 
 
 def first_part(app: ASGIApp) -> ASGIApp:
-    """Return the app, whose endless answers end after their first part."""
+    """Wrap an ASGI app so that streaming responses end after their first chunk."""
 
     async def shortened(scope: Scope, receive: Receive, send: Send) -> None:
         async def sending(message: Message) -> None:
@@ -32,7 +32,7 @@ def first_part(app: ASGIApp) -> ASGIApp:
 
 
 class Browser(httpx.AsyncClient):
-    """Keeps its cookies. It has no connections, so nobody needs to close it."""
+    """An HTTP client that keeps cookies. It opens no connections, so it does not need to be closed."""
 
     def __init__(self, api: ApiClient) -> None:
         super().__init__(
@@ -40,7 +40,7 @@ class Browser(httpx.AsyncClient):
         )
 
     async def who(self) -> str | None:
-        """Return name and role with which the page says that it is signed in."""
+        """Return the signed-in user's name and role, as the web UI shows them."""
         found = re.search(r"signed in as <b>(.*?)</b>, (\w+)", (await self.get("/help")).text)
         return found and f"{found[1]}, {found[2]}"
 
@@ -49,12 +49,12 @@ class Browser(httpx.AsyncClient):
         return found[1] if found else ""
 
     async def press(self, path: str, **form: str) -> httpx.Response:
-        """Send a form of our own page."""
+        """Submit a web UI form with a valid CSRF token."""
         return await self.post(path, data={"csrf": await self.csrf(), **form})
 
 
 async def page_link(api: ApiClient, token: str, person: str = "root", *, shared: bool = False) -> str:
-    """Return the link that `shardlift open` gets with this token."""
+    """Return the sign-in link that `shardlift open` would get with this token."""
     headers = {"X-Auth-Token": token, "accept": "application/json"}
     made = await Browser(api).post("/api/v1/page-links", json={"person": person, "shared": shared}, headers=headers)
     return str(made.raise_for_status().json()["url"])
@@ -68,7 +68,7 @@ async def entered(api: ApiClient, link: str) -> Browser:
 
 
 async def with_token(api: ApiClient, token: str) -> Browser:
-    """Return a new browser into which somebody has pasted the token."""
+    """Return a new browser that has submitted the token to the sign-in form."""
     browser = Browser(api)
     await browser.post("/sign-in", data={"token": token})
     return browser

@@ -1,4 +1,4 @@
-"""The app with one cluster that has a task, and signed polls of its upgrade details."""
+"""A client that polls the upgrade details of a test cluster with signed requests."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ BASE = "http://shardlift.test"
 
 @dataclass
 class Polled:
-    """The app, the cluster, and the credentials of its project."""
+    """A client that polls one cluster's upgrade details with its project's credentials."""
 
     lab: Lab
     app: FastAPI
@@ -37,7 +37,7 @@ class Polled:
         return f"{BASE}/v1.0/{self.mine.project_id}/clusters/{self.cluster_id}/upgrade/detail"
 
     def signed(self, who: Credentials | None = None, url: str = "") -> dict[str, str]:
-        """Return the headers of a signed poll."""
+        """Return the signed headers for a poll request."""
         who = who or self.mine
         return sign("GET", url or self.url, ak=who.ak, sk=who.sk, now=self.app.state.clock.now())
 
@@ -65,7 +65,10 @@ async def polled(home: Path, **settings: object) -> AsyncIterator[Polled]:
 
 @asynccontextmanager
 async def another_process(lab: Lab, *, threads: bool = False) -> AsyncIterator[Database]:
-    """Yield connections like those of another process. `threads`: they can wait for a lock that this one holds."""
+    """Yield separate database connections that simulate another process.
+
+    With `threads`, they run in threads and can therefore wait for a lock that this process holds.
+    """
     path = lab.service.settings.database_path
     database = connect(path, None if threads else lambda: SynchronousConnection(path, _NoGate()))
     try:

@@ -1,7 +1,8 @@
-"""What each route does, in the words of the table of rights in docs/security.md. That table says who may do it.
+"""The permission that each route requires, as named in the permissions table of docs/security.md.
 
-A line is a method and a path. `C` is the path of a cluster in the CSS API, and `A` that of the native API. A route that
-needs more rights for some values has a further line: with these values in its path, or with a body.
+That table defines who has each permission. An entry here is a method and a path. `C` stands for a cluster's path in the
+CSS API, and `A` for the native API prefix. A route that requires more permissions for certain values has an additional
+entry with those values in its path or body.
 """
 
 from __future__ import annotations
@@ -116,7 +117,7 @@ _ROUTES = {
         POST /clusters/{name}/comparisons/{comparison}/abort""",
     "add images": "POST A/images; POST /releases",
     "manage the master key": "GET A/masterkey; POST A/masterkey/rotate",
-    "sign out": "POST /enter/{link}; POST /sign-out",  # the last, because a caller needs its sign-in until then
+    "sign out": "POST /enter/{link}; POST /sign-out",  # must be last: all other calls need the session
 }
 _BEGINNINGS = {"A": "/api/v1", "C": "/v1.0/{project_id}/clusters/{cluster_id}"}
 

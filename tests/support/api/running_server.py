@@ -1,6 +1,6 @@
-"""A running server with simulated clusters, for unmodified clients.
+"""A running server with simulated clusters, for testing unmodified clients.
 
-The server runs in its own thread, a thousand times as fast as real time. Clients block the test's thread.
+The server runs in a separate thread at 1,000 times real speed, because the clients block the test thread.
 """
 
 from __future__ import annotations
@@ -52,13 +52,13 @@ ZONES = ("zone-a", "zone-b", "zone-c")
 _SPEED = 1000
 _PATIENCE_S = 60.0
 _ASK_AGAIN_S = 0.05
-# In virtual seconds. Hours of them pass during one request of a client, so time limits must be long.
+# In virtual seconds. Virtual hours pass during one client request, so timeouts must be long.
 _AMPLE_S = 1e7
 _TIME = re.compile(r"20\d\d-\d\d-\d\dT\d\d:\d\d:\d\d")
 
 
 class _Interceptor:
-    """Delays calls that a test holds. `holds`: the event that ends the delay, by call and node."""
+    """An interceptor that blocks selected calls. `holds` maps a call and a node to the event that releases it."""
 
     def __init__(self) -> None:
         self.holds: dict[tuple[str, str], asyncio.Event] = {}
@@ -73,7 +73,7 @@ class _Interceptor:
 
 
 class _Backend(Backend):
-    """A backend of several simulated clusters, each in its own world."""
+    """A backend with several independently simulated clusters."""
 
     def __init__(self) -> None:
         self.interceptor = _Interceptor()
@@ -96,7 +96,7 @@ class _Backend(Backend):
 
 
 class _Driver(SimDriver):
-    """Sends each call to the world of its node."""
+    """A driver that routes each call to the simulated cluster that the node belongs to."""
 
     def __init__(self, backend: _Backend) -> None:
         super().__init__(None, backend.interceptor)
@@ -116,7 +116,7 @@ class RunningServer:
         self._addresses = (f"127.77.{number // 250}.{number % 250 + 1}" for number in itertools.count())
 
     def do(self, work: Coroutine[Any, Any, T]) -> T:
-        """Run the work in the server's thread, and return its result."""
+        """Run a coroutine in the server's thread and return its result."""
         return asyncio.run_coroutine_threadsafe(work, self._loop).result(_PATIENCE_S)
 
     def add(
@@ -128,7 +128,7 @@ class RunningServer:
         who: Credentials | None = None,
         settings: dict[str, str] | None = None,
     ) -> Cluster:
-        """Add a green cluster with two indices of 10 MiB. `settings`: those of the second index."""
+        """Add a green cluster with two indices of 10 MiB. `settings` apply to the second index."""
         return self.do(self._add(name or next(self._names), nodes, zones, who or self.mine, settings or {}))
 
     async def _add(self, name: str, nodes: int, zones: tuple[str, ...], who: Credentials, settings: dict) -> Cluster:
@@ -152,7 +152,7 @@ class RunningServer:
 
     @contextmanager
     def held(self, call: str, node: str) -> Iterator[None]:
-        """Delay this call about the node until the end of the block."""
+        """Block the given call for a node until the context exits."""
         self.do(self._hold(call, node))
         try:
             yield
@@ -169,7 +169,7 @@ class RunningServer:
         return self.do(self.service.tasks(cluster.id)).items
 
     def end(self, cluster: Cluster) -> str:
-        """Abort the running task at once, wait for its end, and return its id."""
+        """Abort the running task immediately, wait for it to end, and return its ID."""
         return self.do(self._end(cluster))
 
     async def _end(self, cluster: Cluster) -> str:
@@ -180,11 +180,11 @@ class RunningServer:
         return task.id
 
     def end_soon(self, cluster: Cluster) -> None:
-        """Abort the running task, and do not wait."""
+        """Abort the running task without waiting for it to end."""
         self.do(self.service.abort(self.tasks(cluster)[0].id))
 
     def lose(self, cluster: Cluster) -> None:
-        """Make every further call about the cluster raise an error."""
+        """Make all further calls to the cluster raise an error."""
         del self._backend.worlds[cluster.id]
 
     def signed(self, method: str, path: str, *, body: bytes = b"", who: Credentials | None = None) -> dict[str, str]:
@@ -194,7 +194,7 @@ class RunningServer:
 
 
 def until(read: Callable[[], T], good: Callable[[T], bool]) -> T:
-    """Read again and again until the answer is good, and return it."""
+    """Call `read` until its result satisfies the condition, and return that result."""
     end_s = time.monotonic() + _PATIENCE_S
     while not good(seen := read()):
         assert time.monotonic() < end_s, seen
@@ -204,9 +204,9 @@ def until(read: Callable[[], T], good: Callable[[T], bool]) -> T:
 
 @contextmanager
 def running_server() -> Iterator[RunningServer]:
-    """Yield a server with two projects and an empty home in memory. No secret may reach its log."""
+    """Yield a server with two projects and an empty in-memory state directory. Assert that it logs no secrets."""
     before = structlog.get_config() if structlog.is_configured() else None
-    # An earlier test may have chosen another level.
+    # An earlier test may have set a different log level.
     structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.DEBUG))
     try:
         with temporary_home() as home, capture_logs() as logged:
@@ -251,7 +251,7 @@ def _running(home: Path) -> Iterator[RunningServer]:
     def run() -> None:
         try:
             asyncio.run(live())
-        except BaseException as error:  # noqa: BLE001  (the test's thread raises it)
+        except BaseException as error:  # noqa: BLE001  (reported in the test thread)
             broken.append(error)
         finally:
             ready.set()
@@ -271,7 +271,7 @@ def _running(home: Path) -> Iterator[RunningServer]:
 
 
 def connect_otc(server: RunningServer, token: str | None = None) -> Connection:
-    """Return an OpenStack connection to the project `mine`. There is no identity service, so it gets a token."""
+    """Return an OpenStack connection to the project `mine`. Uses a token because there is no identity service."""
     connection = Connection(
         auth_type="admin_token",
         auth={"endpoint": server.url, "token": token or server.mine.token},
@@ -282,7 +282,7 @@ def connect_otc(server: RunningServer, token: str | None = None) -> Connection:
 
 
 def stopping(task: dict[str, Any]) -> str | None:
-    """Return the node that stops at the moment, by UpgradeDetail."""
+    """Return the node that is being stopped according to an UpgradeDetail task, or None."""
     return task["currentNodeName"] if task["currentNodeDetail"][6]["status"] == "RUNNING" else None
 
 
@@ -293,7 +293,7 @@ _STEP = ("name", "status", "desc", "beginTime", "endTime")
 
 
 def check_details(page: dict[str, Any], *, moves: bool = False) -> list[dict[str, Any]]:
-    """Assert that an UpgradeDetail answer has every field, with its type and format. Return the tasks."""
+    """Assert that an UpgradeDetail response has every field, with the correct type and format. Return its tasks."""
     assert page.keys() == {"totalSize", "detailList"}
     assert type(page["totalSize"]) is int
     for task in page["detailList"]:
@@ -336,7 +336,7 @@ def _check_steps(steps: list[dict[str, Any]]) -> None:
 
 
 def check_cluster(shown: dict[str, Any]) -> dict[str, Any]:
-    """Assert that a ClusterDetail answer has the fields that clients need. Return it."""
+    """Assert that a ClusterDetail response has the fields that clients need, and return it."""
     assert type(shown["status"]) is str
     assert type(shown["actions"]) is list
     assert type(shown["actionProgress"]) is dict

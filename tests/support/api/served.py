@@ -1,6 +1,6 @@
-"""Run the API with uvicorn on a free port, for clients that block.
+"""Helpers that serve the API with uvicorn on a free port, for blocking clients.
 
-The server runs in its own thread, or in the test's event loop.
+The server runs in a separate thread or in the test's event loop.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ _PATIENCE_S = 30
 
 
 class _Server(Server):
-    """Sets `ready` once the server listens."""
+    """A server that sets `ready` once it is listening."""
 
     def __init__(self, app: FastAPI, **settings: object) -> None:
         made = Settings(**{"host": "127.0.0.1", "port": 0, **settings})

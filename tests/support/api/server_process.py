@@ -1,4 +1,4 @@
-"""`shardlift serve` as a child process."""
+"""Helpers that run `shardlift serve` as a child process."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from typing import Any
 def started(
     home: Path, *, files: int | str = "$(ulimit -n)", stderr: int = subprocess.PIPE, **settings: object
 ) -> Iterator[subprocess.Popen[str]]:
-    """Run a server on a free port until the end of the block. `files`: its limit of open files."""
+    """Run a server on a free port until the context exits. `files` is its limit on open files."""
     given = {f"SHARDLIFT_{name.upper()}": str(value) for name, value in settings.items()}
     process = subprocess.Popen(
         [
@@ -45,14 +45,14 @@ def started(
 
 @contextmanager
 def serving(home: Path, **options: Any) -> Iterator[tuple[subprocess.Popen[str], dict[str, str]]]:
-    """Run a server, and wait until it serves. Yield its `serve.json` too."""
+    """Start a server and wait until it is ready. Yield the process and the contents of `serve.json`."""
     with started(home, **options) as process:
         read_to(process, "serving")
         yield process, json.loads((home / "serve.json").read_text())
 
 
 def read_to(process: subprocess.Popen[str], word: str) -> list[str]:
-    """Read the log up to the line with this word, and return it."""
+    """Return the log lines up to and including the first one that contains `word`."""
     assert process.stderr is not None
     lines = []
     for line in process.stderr:

@@ -1,4 +1,4 @@
-"""Clients with open requests: event streams and long polls over ASGI, about a simulated cluster."""
+"""ASGI clients for testing event streams and long polls against a simulated cluster."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from tests.support.clusters.worlds import Lab, open_lab
 
 @dataclass
 class Client:
-    """Opens a stream, and reads it like a browser."""
+    """A client that opens an event stream and reads it as a browser would."""
 
     app: FastAPI
     path: str
@@ -67,7 +67,7 @@ class Client:
 
     @property
     def events(self) -> list[tuple[str, str, dict[str, Any]]]:
-        """Return (name, id, data) of each event."""
+        """The (name, ID, data) tuples of the events received so far."""
         found = []
         for block in self.raw.decode().split("\n\n")[:-1]:
             lines = [line.partition(": ")[::2] for line in block.split("\n")]

@@ -1,4 +1,4 @@
-"""A client that signs, calls and waits like the Terraform provider, and checks each answer."""
+"""A client that signs, sends and polls like the Terraform provider, and validates each response."""
 
 from __future__ import annotations
 
@@ -18,7 +18,10 @@ from tests.support.api.running_server import check_cluster, check_details, until
 
 @dataclass
 class Terraform:
-    """Signs four headers, and sends the project as a fifth. Its content type is always JSON."""
+    """A client that imitates the Terraform provider.
+
+    It signs four headers and sends the project ID in a fifth. The content type is always JSON.
+    """
 
     url: str
     who: Credentials
@@ -65,7 +68,7 @@ class Terraform:
         until(lambda: self.idle(cluster), lambda idle: idle)
 
     def begin(self, cluster: Cluster, path: str, body: dict[str, object], query: str = "") -> dict[str, Any]:
-        """Begin a task. The next UpgradeDetail must have it on its first page, as RUNNING."""
+        """Start a task, and assert that the next UpgradeDetail response lists it first, as RUNNING."""
         self.wait_idle(cluster)
         answer = self.call("POST", self.cluster_path(cluster, path), body)
         assert (answer.status_code, answer.content) == (200, b"")
@@ -82,7 +85,7 @@ class Terraform:
         return next(one for one in self.details(cluster, query) if one["id"] == task_id)
 
     def wait(self, cluster: Cluster, task_id: str, query: str = "") -> str:
-        read = lambda: self.task(cluster, task_id, query)["status"]  # noqa: E731  (called again and again)
+        read = lambda: self.task(cluster, task_id, query)["status"]  # noqa: E731  (polled repeatedly)
         return until(read, lambda status: status != "RUNNING")
 
     def abort(self, cluster: Cluster, task_id: str) -> httpx.Response:
@@ -90,7 +93,7 @@ class Terraform:
         return self.call("PUT", path, {"retry_mode": "abort"})
 
     def snapshot(self, cluster: Cluster, name: str) -> dict[str, Any]:
-        """Take a snapshot like `huaweicloud_css_snapshot`. Its state must become COMPLETED."""
+        """Take a snapshot as `huaweicloud_css_snapshot` does, and assert that it completes."""
         body = {"name": name, "description": "by Terraform"}
         answer = self.call("POST", self.cluster_path(cluster, "/index_snapshot"), body)
         assert answer.status_code == 201, answer.text
@@ -107,18 +110,18 @@ class Terraform:
         return seen
 
     def refresh(self, cluster: Cluster) -> dict[str, Any]:
-        """Read a cluster like `huaweicloud_css_cluster`: three calls, with the types that it needs.
+        """Read a cluster with the three calls of `huaweicloud_css_cluster`, and check the types that it relies on.
 
-        Return the policy of automatic snapshots.
+        Returns the automatic snapshot policy.
         """
         shown = check_cluster(self.call("GET", self.cluster_path(cluster)).raise_for_status().json())
-        # The provider panics if a value has another type.
+        # The provider panics if a value has a different type.
         assert type(shown["diskEncrypted"]) is bool
         assert type(shown.get("cmkId", "")) is str
         assert type(shown.get("bandwidthSize", 0)) is int
         assert {type(node["volume"]["size"]) for node in shown["instances"]} == {int}
         answer = self.call("GET", self.cluster_path(cluster, "/vpcepservice/connections"))
-        # Only this code means that there is no endpoint. Any other error ends the refresh.
+        # Only this code means that there is no endpoint. Any other error fails the refresh.
         assert (answer.status_code, answer.json()["errCode"]) == (400, "CSS.5182")
         policy = self.call("GET", self.cluster_path(cluster, "/index_snapshot/policy")).raise_for_status().json()
         assert policy["enable"] in ("true", "false")

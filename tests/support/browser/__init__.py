@@ -1,1 +1,1 @@
-"""Chromium and a server, for tests and pictures of the web UI."""
+"""Chromium and a server for web UI tests and screenshots."""

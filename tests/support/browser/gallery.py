@@ -1,4 +1,4 @@
-"""One cluster in each state of the page, for tests and for its pictures."""
+"""Example clusters in every state that the web UI can show, for tests and screenshots."""
 
 from __future__ import annotations
 
@@ -30,7 +30,10 @@ def node(cluster: str, number: int) -> str:
 
 
 class Gallery:
-    """Each public method makes the state of its name, and returns the path of its page."""
+    """A factory for example clusters.
+
+    Each state has a method of the same name, which creates a cluster in that state and returns its web UI path.
+    """
 
     def __init__(self, site: Site, speed: float = 60) -> None:
         self._site, self._speed = site, speed

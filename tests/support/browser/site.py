@@ -1,4 +1,4 @@
-"""A server with simulated clusters, and Debian's Chromium."""
+"""Fixtures for a server with simulated clusters and for Debian's Chromium."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ from tests.support import needs
 from tests.support.quick_start import Shardlift, command
 
 _START_S = 300
-_PAGE_MS = 180_000  # this machine may run other tests
+_PAGE_MS = 180_000  # generous, because the machine may be running other tests
 expect.set_options(timeout=_PAGE_MS)
 
 
 @dataclass
 class Site:
-    """A home with its server, which always has the same port."""
+    """A server process and its state directory. The port stays the same across restarts."""
 
     home: Path
     port: int
@@ -50,12 +50,12 @@ class Site:
         self.process.wait(10)
 
     def run(self, *words: str) -> dict[str, object]:
-        """Run a command of Shardlift on this home, and return its document."""
+        """Run a Shardlift command on this state directory and return its JSON output."""
         found: dict[str, object] = json.loads(command(self.home, *words, "--json"))
         return found
 
     def ask(self, method: str, path: str, body: object = None) -> dict[str, Any]:
-        """Send a request to the native API, as the owner of the home."""
+        """Send a request to the native API as the owner of the state directory."""
         server = own_server(self.home)
         assert server is not None, "it runs"
         status, answer = server.send(method, f"/api/v1/{path}", None if body is None else json.dumps(body).encode())
@@ -90,7 +90,7 @@ def fact(page: Page, label: str) -> Locator:
 
 
 def press(page: Page, name: str) -> None:
-    """Click the button or the link that looks like one."""
+    """Click a button, or a link styled as a button."""
     page.locator("main .btn:visible").filter(has_text=re.compile(rf"^\s*{re.escape(name)}")).first.click()
 
 
@@ -108,7 +108,7 @@ def site(fast_home: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
 
 @contextmanager
 def running_site(home: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
-    monkeypatch.setenv("SHARDLIFT_CLUSTER_LEASE_S", "30")  # a busy machine stops processes for seconds
+    monkeypatch.setenv("SHARDLIFT_CLUSTER_LEASE_S", "30")  # a busy machine can stall a process for seconds
     with socket.socket() as free:
         free.bind(("127.0.0.1", 0))
         port = free.getsockname()[1]
@@ -131,7 +131,7 @@ def browser() -> Iterator[Browser]:
 
 @pytest.fixture
 def context(browser: Browser) -> Iterator[BrowserContext]:
-    """A browser without cookies. An error in our script fails the test."""
+    """A browser context without cookies. Any JavaScript error fails the test."""
     errors: list[str] = []
     with browser.new_context() as made:
         made.set_default_timeout(_PAGE_MS)
@@ -141,5 +141,5 @@ def context(browser: Browser) -> Iterator[BrowserContext]:
 
 
 def see(page: Page, words: str) -> None:
-    """Wait until the large sentence has these words."""
+    """Wait until the page's headline contains the given text."""
     expect(page.locator("h1")).to_contain_text(words)

@@ -1,4 +1,4 @@
-"""Unmodified clients of the CSS API, and one scenario for all of them."""
+"""Unmodified CSS API clients, and a test scenario that they all share."""
 
 import pytest
 

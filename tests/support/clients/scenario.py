@@ -1,6 +1,7 @@
-"""Each client takes a snapshot, replaces, moves, restarts, upgrades, aborts and retries.
+"""An end-to-end test of snapshots, replacements, moves, restarts, upgrades, aborts and retries with each client.
 
-While a task runs, all clients read cluster and task, and each answer is compared with the cluster itself.
+While a task runs, all clients poll the cluster and the task, and each response is compared with the cluster's actual
+state.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ _TASK_S = 1500
 
 @dataclass(frozen=True)
 class Member:
-    """A node as its cluster has it. `process` is another one after each start, and `data` with each empty disk."""
+    """The actual state of a node. `process` changes on every start, and `data` whenever the disk is wiped."""
 
     version: str
     zone: str
@@ -35,9 +36,10 @@ class Member:
 
 
 class Site(Protocol):
-    """A cluster that a test can ask and damage without Shardlift.
+    """A cluster that a test can query and inject faults into without going through Shardlift.
 
-    `pause_s`: between two looks. `lag_s`: how old the state of a node in an answer may be.
+    `pause_s`: the poll interval.
+    `lag_s`: the maximum age of a node's state in an API response.
     """
 
     environment: Mapping[str, str]
@@ -46,23 +48,27 @@ class Site(Protocol):
     lag_s: float
 
     def members(self) -> Mapping[str, Member] | None:
-        """Return the nodes that are in the cluster, None while it has no master."""
+        """Return the cluster's current nodes, or None if it has no master."""
 
     def is_calm(self) -> bool:
-        """Whether it is green, and no shard moves."""
+        """Return whether the cluster is green and no shard is moving."""
 
     def snapshots(self) -> Mapping[str, tuple[str, frozenset[str]]]:
-        """Return state and indices by name."""
+        """Return the state and indices of each snapshot, by snapshot name."""
 
     def offer_zone(self, zone: str) -> None:
-        """Make sure that a node can move there."""
+        """Ensure that a node can move to the given zone."""
 
     def broken(self, node: str, times: int) -> Any:
-        """Return a context in which the upgrade of the node fails before its stop, at least so often."""
+        """Return a context manager that fails the node's upgrade before its shutdown, at least `times` times."""
 
 
 class Scenario:
-    """`compared`: how many answers of each client were compared. `states`: all that instances had."""
+    """A test scenario that runs every operation with every client.
+
+    `compared`: the number of verified responses per client.
+    `states`: all instance statuses that the API has reported.
+    """
 
     def __init__(self, site: Site, clients: Sequence[Any]) -> None:
         self.site, self.clients = site, clients
@@ -81,7 +87,7 @@ class Scenario:
                 work(client, place)
         self.upgrade_with_retries()
 
-    # what clients do
+    # Client operations
 
     def snapshot(self, client: Any, _place: int) -> None:
         name = f"by-{client.name}"
@@ -134,8 +140,8 @@ class Scenario:
             self.ask(client, "RetryUpgradeTask", action_id="no-such-task")
         assert caught.value.args[:2] == (400, "CSS.0082")
         if isinstance(client, Otc):
-            return  # it signs nothing
-        with pytest.raises(RefusedError) as caught:  # with characters that a signature must encode
+            return  # this client does not sign requests
+        with pytest.raises(RefusedError) as caught:  # uses characters that must be encoded for signing
             self.ask(client, "RetryUpgradeTask", action_id="no-such-task", retry_mode="a b+c/d~ü")
         assert caught.value.args[:2] == (400, "CSS.0001")
 
@@ -165,7 +171,7 @@ class Scenario:
         return task, before
 
     def _node(self, place: int) -> tuple[dict[str, Any], Mapping[str, Member]]:
-        """Wait for a calm cluster. Return one of its instances, and all members."""
+        """Wait until the cluster is stable, then return one instance and the state of all nodes."""
         for _ in self._rounds():
             if self.site.is_calm():
                 break
@@ -175,10 +181,10 @@ class Scenario:
     def _changed(self, before: Mapping[str, Member], what: str) -> set[str]:
         return {name for name, one in self.site.members().items() if getattr(one, what) != getattr(before[name], what)}
 
-    # what they read
+    # Response verification
 
     def follow(self, kind: str, before: Mapping[str, Member], *, failed: bool = False) -> dict[str, Any]:
-        """Compare all answers with the cluster until the task ends, and return it."""
+        """Compare every response with the actual cluster state until the task ends, and return the task."""
         completed: list[str] = []
         mode = {} if kind == "UPGRADING" else {"action_mode": kind}
         for _ in self._rounds():
@@ -198,7 +204,10 @@ class Scenario:
         return task
 
     def idle(self, failed: str | None = None) -> None:
-        """Without a task, every field is exactly true. `failed`: the task that waits for a retry."""
+        """Assert that each client reports the exact cluster state while no task is running.
+
+        `failed`: the ID of a failed task that is waiting for a retry.
+        """
         members = self.site.members()
         for client in self.clients:
             shown = self._cluster(client)
@@ -207,7 +216,7 @@ class Scenario:
             assert nodes == {name: ("200", one.zone, one.address) for name, one in members.items()}
             assert set(shown["endpoint"].split(",")) == {f"{one.address}:9200" for one in members.values()}
             assert shown["datastore"]["version"] == min(one.version for one in members.values())
-            if not isinstance(client, Otc):  # it does not read this field
+            if not isinstance(client, Otc):  # otcextensions does not read this field
                 reason = (shown.get("failedReason") or {}).get("errorMsg", "")
                 assert failed in reason if failed else not reason
 
@@ -228,7 +237,10 @@ class Scenario:
         return shown
 
     def _members(self) -> Mapping[str, Member] | None:
-        """Ask the cluster itself. `_seen` keeps the looks of the last moments, and the one before."""
+        """Query the cluster directly for its nodes.
+
+        `_seen` keeps the results within the allowed lag, and those just before it.
+        """
         self._seen.append((time.monotonic(), self.site.members()))
         while len(self._seen) > 2 and self._seen[2][0] < self._seen[-1][0] - self.site.lag_s:
             self._seen.popleft()
@@ -249,7 +261,7 @@ def _check_task(
     earlier: Mapping[str, Member] | None,
     later: Mapping[str, Member] | None,
 ) -> list[str]:
-    """Compare a task with looks right before and after its answer. Return its completed nodes."""
+    """Check a task against the node states just before and after the response. Return its completed nodes."""
     total, done, current = (
         [name for name in task[key].split(",") if name] for key in ("totalNodes", "completedNodes", "currentNodeName")
     )

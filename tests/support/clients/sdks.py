@@ -1,4 +1,4 @@
-"""Four unmodified clients behind one function: it takes a call and its request, and returns what they read."""
+"""Adapters that give four unmodified SDKs one interface: take an operation and a request, return the response."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ _ANSWER_S = 600
 
 
 class RefusedError(Exception):
-    """Its arguments are the status, the code and the message."""
+    """An API error reported by an SDK. The arguments are the HTTP status, the error code and the message."""
 
 
 class PythonSdk:
@@ -54,7 +54,7 @@ class PythonSdk:
 
 
 class Otc:
-    """otcextensions. It cannot change zones, lists only upgrades, and restarts only all nodes."""
+    """An adapter for otcextensions, which cannot change zones, lists only upgrades, and always restarts all nodes."""
 
     name, lacks = "otcextensions", ("UpdateAzByInstanceType", "action_mode")
 
@@ -95,7 +95,7 @@ class Otc:
 
 
 def _wire(read: Any) -> Any:
-    """Return the attributes of a resource under their names in the API."""
+    """Convert an SDK resource to a dict keyed by the API's field names."""
     if isinstance(read, Resource):
         found = {name: getattr(read, attribute) for name, attribute in read._body_mapping().items()}
         return {name: _wire(value) for name, value in found.items() if value is not None}
@@ -103,7 +103,7 @@ def _wire(read: Any) -> Any:
 
 
 class Program:
-    """A client in another language."""
+    """An adapter for an SDK in another language, which runs as a subprocess."""
 
     lacks = ()
 
@@ -112,7 +112,7 @@ class Program:
 
     def __call__(self, call: str, **request: Any) -> dict[str, Any]:
         print(json.dumps([call, request]), file=self._process.stdin, flush=True)
-        line = next(line for line in self._process.stdout if line.startswith("answer "))  # the SDK logs there, too
+        line = next(line for line in self._process.stdout if line.startswith("answer "))  # skip the SDK's log lines
         answer = json.loads(line.removeprefix("answer "))
         if "refused" in answer:
             raise RefusedError(*answer["refused"])
@@ -120,9 +120,9 @@ class Program:
 
 
 def build_programs() -> dict[str, list[str]]:
-    """Fetch the SDKs of Go and Node, and return the command of each client."""
+    """Download the Go and Node.js SDKs, build the clients, and return the command that runs each."""
     go, node = needs.go(), needs.node()
-    # There is no go.sum, because it would name registry hosts.
+    # go.sum is not committed because it would contain registry host names.
     steps = {
         "go": ((go, "mod", "tidy"), (go, "build", "-o", "client", ".")),
         "node": (("npm", "ci", "--silent", "--no-audit", "--no-fund"),),

@@ -1,1 +1,1 @@
-"""Databases of tests: empty, old and shared ones."""
+"""Test databases: empty ones, those of earlier releases, and shared PostgreSQL ones."""

@@ -1,6 +1,7 @@
-"""One cache of compiled SQL statements for all tests of a process.
+"""A cache of compiled SQL statements that all tests in a process share.
 
-SQLAlchemy has a cache for each engine. Each test and each command opens a new engine, which compiles everything again.
+SQLAlchemy keeps one cache per engine. Each test and each command creates a new engine, which would recompile every
+statement.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ _STATEMENTS_MAX = 2000
 
 
 class _SharedCache:
-    """SQLAlchemy's keys start with the engine's own dialect object. These start with its class."""
+    """A statement cache keyed by dialect class, instead of by each engine's dialect instance."""
 
     def __init__(self) -> None:
         self._statements: LRUCache[tuple[Any, ...], Any] = LRUCache(_STATEMENTS_MAX)
@@ -30,7 +31,10 @@ class _SharedCache:
 
 @contextmanager
 def sharing_compiled_statements() -> Iterator[None]:
-    """Share the cache among the asynchronous engines. Shardlift configures all engines of one dialect alike."""
+    """Share one statement cache among all asynchronous engines.
+
+    This is safe because Shardlift configures all engines of a dialect identically.
+    """
     cache: Any = _SharedCache()
 
     def use_cache(connection: Connection) -> None:

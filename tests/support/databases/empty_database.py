@@ -1,4 +1,4 @@
-"""An empty database that tests copy, because the migrations take longer than many tests."""
+"""An empty template database for tests to copy, because the migrations take longer than many tests."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from shardlift.store.sqlite_schema import _upgrade, is_empty
 
 
 def copy_database(path: Path) -> None:
-    """Create this file as an empty database with the newest schema, unless it exists."""
+    """Create an empty database with the latest schema at `path`, unless the file exists."""
     if path.exists():
         return
     path.parent.mkdir(exist_ok=True)
@@ -21,7 +21,10 @@ def copy_database(path: Path) -> None:
 
 
 def copy_or_migrate(path: Path) -> None:
-    """Replace `sqlite_schema._upgrade`: copy the result of the migrations into an empty file, and migrate any other."""
+    """Initialize an empty database from the template, or migrate an existing one.
+
+    A faster replacement for `sqlite_schema._upgrade`.
+    """
     if not is_empty(path):
         _upgrade(path)
         return

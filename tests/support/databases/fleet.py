@@ -1,6 +1,6 @@
-"""Several workers on one PostgreSQL database. A test can kill, freeze and cut off each of them.
+"""Workers that share one PostgreSQL database, and that a test can kill, freeze or disconnect.
 
-The database itself writes down who began which sub-step, and which worker had which cluster.
+Database triggers log which worker started each sub-step and which worker held each cluster lease.
 """
 
 from __future__ import annotations
@@ -74,7 +74,7 @@ def upgrade() -> None:
 
 @dataclass(frozen=True, slots=True)
 class Hit:
-    """A fault of a worker that was upgrading nodes of these clusters."""
+    """A fault injected into a worker, and the clusters that the worker was upgrading at the time."""
 
     what: str
     worker: str
@@ -84,7 +84,7 @@ class Hit:
 
 @dataclass(frozen=True, slots=True)
 class Seen:
-    """One entry: a worker (`owner`) began or ended a sub-step, or (without `step`) got or released a cluster."""
+    """A record that a worker started or ended a sub-step or, if `step` is None, acquired or released a lease."""
 
     at_s: float
     cluster_id: str
@@ -96,7 +96,7 @@ class Seen:
 
 
 class Relay:
-    """Connects a worker to the database. `cut`: nothing gets through any more, and nobody notices at once."""
+    """A TCP proxy between a worker and the database. It can stall all traffic without closing connections."""
 
     def __init__(self, url: str) -> None:
         target = urlsplit(url)
@@ -128,7 +128,7 @@ class Relay:
                 near = self._listener.accept()[0]
                 try:
                     far = socket.create_connection(self._target)
-                except OSError:  # the server is away
+                except OSError:  # the server is down
                     near.close()
                     continue
                 self._sockets += [near, far]
@@ -145,7 +145,7 @@ class Relay:
 
 
 class Worker:
-    """`shardlift worker` or `serve`, which reaches the database through `relay`."""
+    """A `shardlift worker` or `shardlift serve` process that connects to the database through a proxy."""
 
     def __init__(self, home: Path, relay: Relay, command: str = "worker", **settings: str) -> None:
         self.home = home
@@ -169,14 +169,14 @@ class Worker:
         self.process.send_signal(number)
 
     def freeze(self) -> None:
-        """Freeze it, but not while it writes a simulated cluster. That would freeze the cluster, too."""
+        """Suspend the worker, but not while it holds a simulated cluster's lock, which would freeze the cluster too."""
         with ExitStack() as stack:
             for path in sorted(self.home.glob("sim/*.lock")):
                 stack.enter_context(file_lock(path).acquire(timeout=_START_S, poll_interval=0.001))
             self.send(signal.SIGSTOP)
 
     def end(self) -> None:
-        """End it as an administrator does, and wait."""
+        """Stop the worker with SIGTERM and wait for it to exit."""
         self.relay.repair()
         if self.process.poll() is None:
             self.send(signal.SIGCONT)
@@ -194,21 +194,24 @@ class Worker:
 def _start(home: Path, command: str, log: Path, settings: dict[str, str]) -> subprocess.Popen[bytes] | Shardlift:
     if "PYTHONPATH" not in settings:
         return Shardlift(home, command, output=log, settings=settings)
-    environment = {**os.environ, "SHARDLIFT_HOME": str(home), **settings}  # another release, which no fork has
+    environment = {**os.environ, "SHARDLIFT_HOME": str(home), **settings}  # a fork cannot run a different release
     with log.open("w") as sink:
         return subprocess.Popen((sys.executable, "-m", "shardlift", command), env=environment, stdout=sink, stderr=sink)
 
 
 @dataclass(frozen=True, slots=True)
 class Fleet:
-    """Workers of one home and one database. Each reaches the database through a relay of its own."""
+    """Workers that share a state directory and a database. Each connects through its own proxy."""
 
     server: Server
     url: str
     workers: list[Worker]
 
     def busiest(self) -> Worker:
-        """Return the living worker that upgrades the most nodes, once there is one. A real node counts for many."""
+        """Wait until a live worker is busy, and return the one that is upgrading the most nodes.
+
+        A real node weighs as much as 1,000 simulated ones.
+        """
         alive = {one.name: one for one in self.workers if one.process.poll() is None}
         end_s = time.monotonic() + _START_S
         while time.monotonic() < end_s:
@@ -222,11 +225,11 @@ class Fleet:
         raise AssertionError("no worker works")
 
     def clusters_of(self, worker: Worker) -> frozenset[str]:
-        """Return the clusters in which the worker upgrades a node."""
+        """Return the IDs of the clusters in which the worker is upgrading a node."""
         return frozenset(cluster for cluster, (owner, _) in self._at_work().items() if owner == worker.name)
 
     def until_taken_over(self, worker: Worker) -> None:
-        """Wait until others have all clusters in which the worker was upgrading a node."""
+        """Wait until other workers have taken over all clusters that this worker was upgrading."""
         end_s = time.monotonic() + _START_S
         while self.clusters_of(worker):
             assert time.monotonic() < end_s, f"{worker.name} still has clusters\n{self._logs()}"
@@ -236,7 +239,7 @@ class Fleet:
         return "\n".join(f"{one.name} ({one.process.poll()}):\n{one.log.read_text()[-20_000:]}" for one in self.workers)
 
     def _at_work(self) -> dict[str, tuple[str, str]]:
-        """Return the owner and the driver of each cluster in which a node is being upgraded."""
+        """Return the lease owner and the driver of each cluster in which a node is being upgraded."""
         query = """
             SELECT cluster.id, lease_owner, driver FROM cluster JOIN task ON task.cluster_id = cluster.id
             WHERE lease_until > 0 AND task.status = 'RUNNING' AND NOT task.at_rest
@@ -246,7 +249,7 @@ class Fleet:
 
 
 def witnessed(server: Server) -> str:
-    """Make a database that writes down what workers do, and return its URL."""
+    """Create a database with triggers that log worker activity, and return its URL."""
     url = server.create()
     with psycopg.connect(url, autocommit=True) as connection:
         connection.execute(_WITNESS)
@@ -257,7 +260,7 @@ def witnessed(server: Server) -> str:
 def fleet(
     home: Path, server: Server, url: str, commands: Sequence[str] = ("worker",) * 3, **settings: str
 ) -> Iterator[Fleet]:
-    """Run three workers on a database that `witnessed` has made."""
+    """Run one worker per command, three by default, on a database created by `witnessed`."""
     workers = [Worker(home, Relay(url), command, **settings) for command in commands]
     try:
         for worker in workers:
@@ -275,7 +278,7 @@ def seen(url: str) -> list[Seen]:
 
 
 def repeated(entries: list[Seen]) -> list[str]:
-    """Return the sub-steps that began again although they had succeeded."""
+    """Return the sub-steps that were restarted after they had succeeded."""
     done: set[str] = set()
     found = []
     for one in entries:
@@ -289,7 +292,7 @@ def repeated(entries: list[Seen]) -> list[str]:
 
 
 def takeovers(entries: list[Seen], hit: Hit) -> list[float]:
-    """Return after how many seconds another worker had each of the clusters."""
+    """Return the seconds between a fault and the takeover of each affected cluster by another worker."""
     waited: dict[str, float] = {}
     for one in entries:
         if one.at_s > hit.at_s and one.cluster_id in hit.clusters and one.owner not in {hit.worker, None}:
@@ -298,7 +301,7 @@ def takeovers(entries: list[Seen], hit: Hit) -> list[float]:
 
 
 def shares(entries: list[Seen]) -> Counter[str]:
-    """Return how many clusters each worker has had."""
+    """Return the number of distinct clusters whose lease each worker has held."""
     had: dict[str, set[str]] = defaultdict(set)
     for one in entries:
         if one.owner is not None:
@@ -307,7 +310,7 @@ def shares(entries: list[Seen]) -> Counter[str]:
 
 
 def next_release(folder: Path) -> str:
-    """Make a newer release of Shardlift, whose schema has more columns. Return its PYTHONPATH."""
+    """Create a fake newer Shardlift release with additional database columns, and return its PYTHONPATH."""
     shutil.copytree(Path(shardlift.__file__).parent, folder / "shardlift")
     (folder / "shardlift" / "version.txt").write_text(NEXT_VERSION)
     (folder / "shardlift" / "store" / "migrations" / "versions" / "9999_next.py").write_text(
@@ -317,21 +320,21 @@ def next_release(folder: Path) -> str:
 
 
 def replace_all(fleet: Fleet, home: Path, release: str) -> None:
-    """Replace each worker by one of the other release, while they work."""
+    """Replace the workers one at a time with workers of the given release, while tasks are running."""
     before = list(fleet.workers)
     for old in before:
         if old.command == "serve":
-            old.end()  # a home has one server
+            old.end()  # only one server can run per state directory
         fleet.workers.append(Worker(home, Relay(fleet.url), old.command, PYTHONPATH=release))
         fleet.workers[-1].wait_ready()
         if old is before[0]:
-            _until_works(fleet, fleet.busiest())  # although the schema is newer than it
+            _until_works(fleet, fleet.busiest())  # old workers must keep working with the newer schema
         old.end()
         assert old.process.returncode == 0, old.log.read_text()
 
 
 def _until_works(fleet: Fleet, worker: Worker) -> None:
-    """Wait until the worker begins another sub-step."""
+    """Wait until the worker starts or ends another sub-step."""
     known = len(seen(fleet.url))
     end_s = time.monotonic() + _START_S
     while not any(one.owner == worker.name and one.step for one in seen(fleet.url)[known:]):
@@ -340,10 +343,10 @@ def _until_works(fleet: Fleet, worker: Worker) -> None:
 
 
 async def upgrade_many(service: Service, count: int, speed: float) -> list[Task]:
-    """Create simulated clusters and begin to upgrade them. The workers do the rest."""
+    """Create simulated clusters and submit an upgrade of each, for the workers to run."""
     project = (await service.create_project("many")).project_id
     nodes, simulation = (NodeGroup(InstanceType.ESS, 3),), Simulation(speed=speed)
-    turns = asyncio.Semaphore(20)  # a process has 10 connections to the database, and each may wait for 15 s
+    turns = asyncio.Semaphore(20)  # a process has 10 database connections, with a 15 s wait limit
 
     async def begun(number: int) -> Task:
         request = CreateCluster(project, f"many-{number}", OLD, nodes, ("a",), "sim", simulation=simulation)
@@ -358,7 +361,7 @@ async def until_ended(service: Service, tasks: list[Task]) -> list[Task]:
     ids = [one.id for one in tasks]
     running = select(task.c.id).where(task.c.id.in_(ids), task.c.status == str(TaskStatus.RUNNING)).limit(1)
     while True:
-        with suppress(StoreError):  # the database is away for a moment
+        with suppress(StoreError):  # the database is briefly down
             async with service.store.database.read() as connection:
                 left = await connection.scalar(running)
             if left is None:
@@ -367,7 +370,7 @@ async def until_ended(service: Service, tasks: list[Task]) -> list[Task]:
 
 
 def hit_by_faults(fleet: Fleet, frozen_s: float = 0) -> list[Hit]:
-    """Let one fault after the other happen."""
+    """Kill, freeze and disconnect the busiest worker in turn, then restart the database."""
 
     def hit(what: str, worker: Worker) -> Hit:
         return Hit(what, worker.name, time.time(), fleet.clusters_of(worker))
@@ -396,7 +399,7 @@ def hit_by_faults(fleet: Fleet, frozen_s: float = 0) -> list[Hit]:
 
 
 def assert_survived(fleet: Fleet, ended: list[Task], hits: Sequence[Hit] = ()) -> None:
-    """Assert that each upgrade succeeded, that no finished sub-step ran again, and that others took over each time."""
+    """Assert that all upgrades succeeded, no finished sub-step ran again, and every fault led to a takeover."""
     entries = seen(fleet.url)
     assert [one.fail_message for one in ended if one.status is not TaskStatus.SUCCESS] == []
     assert repeated(entries) == []

@@ -1,4 +1,4 @@
-"""The homes that `tools/make_old_home.py COMMIT` has kept."""
+"""State directories of earlier releases, recorded by `tools/make_old_home.py COMMIT`."""
 
 from __future__ import annotations
 
@@ -12,7 +12,10 @@ HOMES = {
 
 
 def unpack(commit: str, home: Path) -> None:
-    """Write its files. Python 3.11.2 has no `filter` for `extractall`, and newer ones warn without it."""
+    """Extract the state directory that was recorded for a commit.
+
+    Avoids `extractall`: Python 3.11.2 lacks its `filter` argument, and newer versions warn without it.
+    """
     with tarfile.open(HOMES[commit]) as archive:
         for member in archive:
             path, content = home / member.name, archive.extractfile(member)
@@ -21,4 +24,4 @@ def unpack(commit: str, home: Path) -> None:
             else:
                 path.write_bytes(content.read())
             path.chmod(member.mode)
-            os.utime(path, (member.mtime, member.mtime))  # simulated clusters have run since then
+            os.utime(path, (member.mtime, member.mtime))  # simulated clusters catch up from this time

@@ -1,4 +1,4 @@
-"""Databases as older versions of Shardlift have left them."""
+"""Databases with the schemas of earlier Shardlift versions."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from shardlift.store import schema
 
 
 def age(path: Path, revision: str, tables: Iterable[str]) -> None:
-    """Give a closed database the schema of this revision. It keeps the rows of these tables."""
+    """Convert a closed database to an earlier schema revision, keeping the rows of the given tables."""
     old = path.with_name("old.db")
     engine = create_engine(f"sqlite:///{old}")
     schema.upgrade(engine, revision)

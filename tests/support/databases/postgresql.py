@@ -1,4 +1,4 @@
-"""A PostgreSQL server of the tests, with a new database for each of them."""
+"""A PostgreSQL server for tests, with a new database for each test."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def _free_port() -> int:
 
 
 class InstantConnection(psycopg.AsyncConnection[Any]):
-    """Blocks the event loop while it waits for the server. No virtual time passes meanwhile."""
+    """A connection that blocks the event loop while waiting for the server, so that no virtual time passes."""
 
     async def wait(self, gen: Any, interval: float = 0.1, timeout: float | None = None) -> Any:  # noqa: ASYNC109
         return waiting.wait(gen, self.pgconn.socket, interval=interval, timeout=timeout)
@@ -43,7 +43,7 @@ class InstantConnection(psycopg.AsyncConnection[Any]):
 
 
 class Server:
-    """One server on a loopback address. `create` makes a database with all tables and returns its URL."""
+    """A PostgreSQL server on a loopback address."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
@@ -62,7 +62,7 @@ class Server:
         return f"postgresql://shardlift@127.0.0.1:{self._port}/{database}"
 
     def create(self, source: str = _TEMPLATE) -> str:
-        """Make a database with all tables, or a copy of the one with the URL `source`."""
+        """Create a migrated database, or a copy of the database at the URL `source`, and return its URL."""
         name = f"test_{next(self._numbers)}"
         self._create(name, f"TEMPLATE {source.rpartition('/')[2]}")
         return self.url(name)
@@ -93,12 +93,12 @@ class Server:
         assert done.returncode == 0, done.stdout
 
 
-# The URL of each home's database in the present test. None if the test uses SQLite.
+# The database URL of each state directory in the current test. None if the test uses SQLite.
 urls: dict[Path, str] | None = None
 
 
 def url_of(home: Path) -> str:
-    """Return the URL of the home's database, or an empty string if the present test uses SQLite."""
+    """Return the database URL for a state directory, or an empty string if the current test uses SQLite."""
     if urls is None:
         return ""
     if home not in urls:
@@ -108,7 +108,7 @@ def url_of(home: Path) -> str:
 
 @cache
 def server() -> Server:
-    """Return the server that all tests of this process share. It ends with the process."""
+    """Return the server that all tests in this process share. It is stopped when the process exits."""
     stack = ExitStack()
     atexit.register(stack.close)
     return stack.enter_context(running())
@@ -116,7 +116,7 @@ def server() -> Server:
 
 @contextmanager
 def running() -> Iterator[Server]:
-    """Run a server."""
+    """Run a PostgreSQL server in a temporary directory."""
     folder = Path(tempfile.mkdtemp(prefix="shardlift-postgresql-"))
     try:
         server = Server(folder)
