@@ -1,4 +1,4 @@
-"""Each record of the audit log reaches a file, a syslog server and a URL, also after failures and restarts."""
+"""Tests for exporting audit records to a file, a syslog server and a URL, including after failures and restarts."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ async def add(api: ApiClient, count: int) -> None:
 
 
 async def started(api: ApiClient) -> AuditExport:
-    """Return the export as a new process would have it."""
+    """Start a fresh audit export, as a newly started process would."""
     export = AuditExport(api.service)
     await export.begin()
     return export
@@ -54,13 +54,13 @@ async def send_all(export: AuditExport, channel: str) -> None:
 async def test_a_file_gets_each_record_once_also_across_restarts_and_rotation(fast_home: Path) -> None:
     file, old = fast_home / "audit.log", fast_home / "audit.log.1"
     async with open_api(fast_home) as api:
-        await add(api, 2)  # before anybody wanted an export
+        await add(api, 2)  # recorded before the export was enabled
     async with open_api(fast_home, audit_file=str(file)) as api:
         export = await started(api)
         await add(api, 105)  # more than one batch
         await send_all(export, "file")
         file.rename(old)
-        await add(api, 3)  # and the process ends
+        await add(api, 3)  # the process exits before it exports these
     async with open_api(fast_home, audit_file=str(file)) as api:
         await send_all(await started(api), "file")
         lines = [*old.read_text().splitlines(), *file.read_text().splitlines()]
@@ -84,7 +84,7 @@ async def test_a_line_that_was_cut_off_spoils_no_other(fast_home: Path) -> None:
 
 
 async def test_a_file_that_others_could_replace_stays_closed(fast_home: Path) -> None:
-    """They could put a link to any file there, and root would write to that."""
+    """Another user could replace the audit file with a symlink and make root write to an arbitrary file."""
     target, shared = fast_home / "target", fast_home / "shared"
     target.touch()
     shared.mkdir()
@@ -177,7 +177,7 @@ async def test_syslog_gets_a_message_for_each_record(fast_home: Path, scheme: st
 
 
 class Counted(socketserver.StreamRequestHandler):
-    """Reads syslog messages that begin with their length."""
+    """Request handler that reads length-prefixed syslog messages."""
 
     got: list[str]
 
@@ -189,7 +189,7 @@ class Counted(socketserver.StreamRequestHandler):
 async def test_syslog_over_tcp_waits_for_a_server_that_is_away(fast_home: Path) -> None:
     Counted.got = []
     server = socketserver.ThreadingTCPServer(("127.0.0.1", 0), Counted, bind_and_activate=False)
-    server.server_bind()  # it does not listen yet
+    server.server_bind()  # not listening yet
     async with open_api(fast_home, audit_syslog=f"tcp://127.0.0.1:{server.server_address[1]}") as api:
         export = await started(api)
         await add(api, 3)

@@ -1,4 +1,4 @@
-"""History has an end if the operator wants one, and the database gives its space back."""
+"""Tests for deleting old tasks after the configured retention period."""
 
 from __future__ import annotations
 

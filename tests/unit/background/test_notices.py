@@ -1,4 +1,4 @@
-"""Messages about tasks arrive once, signed, and after a failure again."""
+"""Tests that task notifications are signed, delivered once, and retried after a failure."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ AGES = (("old", 91), ("young", 89))
 
 
 class MailServer(socketserver.StreamRequestHandler):
-    """Speaks as much SMTP as a client without a login needs."""
+    """Minimal SMTP server for clients that do not authenticate."""
 
     got: list[str]
 
@@ -74,7 +74,10 @@ async def test_a_message_arrives_once_also_after_a_restart(fast_home: Path, rece
         task = await world.keep(at_rest=True, created_at=api.clock.now())
 
         async def work() -> list[str]:
-            """Look and send with a new object, as after a restart. Return the events that have arrived."""
+            """Collect and send notifications with a new instance, as after a restart.
+
+            Return the events received so far.
+            """
             notices = Notices(api.service)
             await notices.collect()
             await notices.send()
@@ -113,14 +116,14 @@ async def test_the_signing_secret_is_the_same_in_every_encoding(
 ) -> None:
     (fast_home / "secret").write_bytes(saved)
     settings = Settings(home=fast_home, notify_secret_file=str(fast_home / "secret"))
-    with pytest.raises(httpx.HTTPError):  # the receiver refuses the first one
+    with pytest.raises(httpx.HTTPError):  # the receiver rejects the first request
         await post_signed(settings, receiver, b"{}", "application/json")
     await post_signed(settings, receiver, b"{}", "application/json")
     assert Receiver.got[-1][1] == f"sha256={hmac.new(key, b'{}', hashlib.sha256).hexdigest()}"
 
 
 async def test_a_new_message_ends_the_storage_of_old_ones(fast_home: Path, receiver: str) -> None:
-    """A server that runs for years would otherwise keep them all."""
+    """Without pruning, a long-running server would store notifications forever."""
     async with open_api(fast_home, notify_url=receiver) as api:
         await (await make_world(api)).keep(at_rest=True, created_at=api.clock.now())
         store, now = NoticeStore(api.service.store.database), api.service.clock.now()
@@ -208,7 +211,7 @@ async def test_services_of_apprise_get_the_sentence_once_if_one_of_them_works(fa
 
 
 async def test_apprise_knows_that_the_text_is_plain() -> None:
-    """Otherwise, chat services show `[Approve here](https://...)` in the name of a node as a link."""
+    """Chat services must not render `[Approve here](https://...)` in a node name as a link."""
     told: dict[str, object] = {}
 
     class Chat:
@@ -305,7 +308,7 @@ def test_each_end_of_a_task_and_a_standstill_are_events() -> None:
 
 
 async def test_a_broken_channel_holds_up_no_other_one(fast_home: Path, receiver: str) -> None:
-    """Nobody expected this error: the file with the secret is a folder."""
+    """The webhook fails with an unexpected error because its secret file is a directory."""
     Receiver.answers, Receiver.got, MailServer.got = [], [], []
     mail = socketserver.ThreadingTCPServer(("127.0.0.1", 0), MailServer)
     settings: dict[str, Any] = {"notify_url": receiver, "notify_secret_file": str(fast_home)}

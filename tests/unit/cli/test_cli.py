@@ -1,4 +1,4 @@
-"""The command line on a home with a simulated cluster: what goes to stdout and stderr, and the exit code."""
+"""Tests for the CLI's stdout, stderr and exit codes, using a simulated cluster."""
 
 from __future__ import annotations
 

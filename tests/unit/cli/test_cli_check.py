@@ -1,4 +1,4 @@
-"""The one view of a check, as a terminal of 80 columns shows it."""
+"""Tests for the output of `shardlift check` on an 80-column terminal."""
 
 from __future__ import annotations
 

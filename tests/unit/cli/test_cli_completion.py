@@ -1,4 +1,4 @@
-"""The shell completes commands, options and the names of clusters."""
+"""Tests for shell completion of commands, options and cluster names."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from shardlift.cli.main import run
 
 @pytest.fixture
 def complete(monkeypatch, capsys, fast_home):
-    """Return what a shell gets for this line after Tab."""
+    """Return a function that gives the shell's tab completions for a command line."""
     monkeypatch.setenv("SHARDLIFT_HOME", str(fast_home))
     monkeypatch.delenv("SHARDLIFT_URL", raising=False)
 

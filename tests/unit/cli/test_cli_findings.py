@@ -1,4 +1,4 @@
-"""What a check prints about a large cluster fits on a screen."""
+"""Tests that the findings for a large cluster are condensed to fit on one screen."""
 
 from __future__ import annotations
 

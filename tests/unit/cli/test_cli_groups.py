@@ -1,4 +1,4 @@
-"""`upgrade` with several clusters or with --snapshot, without a server."""
+"""Tests for `upgrade` with several clusters or with --snapshot, without a server."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ TO = ("--to", "opensearch:3.4.0")
 
 @pytest.fixture
 def two(shardlift):
-    """The command line on a home with the simulated clusters `prod` and `staging`."""
+    """Return a CLI runner whose state directory has the simulated clusters `prod` and `staging`."""
     for name in ("prod", "staging"):
         create(shardlift, name, "opensearch:2.19.4")
     return shardlift

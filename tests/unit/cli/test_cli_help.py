@@ -1,4 +1,4 @@
-"""The help fits 80 columns, has examples that the commands accept, and shows no type of Python."""
+"""Tests that help output fits in 80 columns, has valid examples, and shows no Python types."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Text wraps between words and below its column, tables give way, and nothing to copy is broken."""
+"""Tests for terminal layout: word wrapping, narrow tables, and keeping copyable commands on one line."""
 
 from __future__ import annotations
 

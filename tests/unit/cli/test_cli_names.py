@@ -1,4 +1,4 @@
-"""A cluster's name or the start of an id stands for a task, and never for one that the person does not mean."""
+"""Tests for referring to a task by cluster name or ID prefix, without ever selecting the wrong task."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def test_a_retry_finds_the_failed_task_before_a_later_restart(books) -> None:
 
 def test_a_word_with_two_meanings_is_refused_with_both(books) -> None:
     ours = books("upgrade", "books", *TO, "--json")[1]
-    while not ours["task_id"][0].isalpha():  # the name of a cluster begins with a letter
+    while not ours["task_id"][0].isalpha():  # a cluster name must start with a letter
         books("task", "abort", "books", "--watch")
         ours = books("upgrade", "books", *TO, "--json")[1]
     name = ours["task_id"][:8]

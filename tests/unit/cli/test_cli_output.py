@@ -1,4 +1,4 @@
-"""What reaches a terminal: no value of a request may act on it, forge a line, or be read as markup."""
+"""Tests that untrusted values cannot control the terminal, forge output lines, or be interpreted as markup."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ SHOWN = r"a\x1b[2J\x1b]0;owned\x07\x9b31m\r\nerror: forged\u202egnp\u2066 \u2028
 
 
 def test_a_refused_request_cannot_act_on_the_terminal_of_the_operator(fast_home, monkeypatch, capsys) -> None:
-    """Its path is recorded as it came, with whatever a client put there."""
+    """The audit log stores the path of a refused request verbatim, so it can contain anything."""
     monkeypatch.setenv("SHARDLIFT_HOME", str(fast_home))
 
     async def attack() -> None:
@@ -100,7 +100,7 @@ def test_spans_have_two_units_at_most(seconds: float, words: str) -> None:
 
 
 def test_a_narrow_terminal_loses_no_word_of_a_finding(monkeypatch) -> None:
-    """The table of findings lost rule and remedy there."""
+    """The rule ID, reason and remedy must be printed in full even if they exceed the terminal width."""
     monkeypatch.setenv("COLUMNS", "80")
     main, terminal = pty.openpty()
     with os.fdopen(terminal, "w") as screen, os.fdopen(main, "r", newline="") as seen:

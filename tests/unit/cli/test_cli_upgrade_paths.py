@@ -1,4 +1,4 @@
-"""Upgrade paths at the command line, on a simulated cluster."""
+"""Tests for the upgrade path commands, using a simulated cluster."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ HOPS = ["opensearch:1.3.20", "opensearch:2.19.6", "opensearch:3.4.0"]
 
 @pytest.fixture
 def books(shardlift):
-    """The command line on a home that has the simulated cluster `books`."""
+    """Return a CLI runner whose state directory has the simulated cluster `books`."""
     arguments = ("--image", "elasticsearch:6.8.23", "--driver", "sim", "--data", "10MiB", "--speed", "5000")
     assert shardlift("cluster", "create", "books", *arguments)[0] == 0
     return shardlift

@@ -1,4 +1,4 @@
-"""Commands with --url talk to a server instead of the home."""
+"""Tests for commands that use a remote server (--url) instead of the state directory."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ JSON = "application/json"
 
 @contextmanager
 def answering(*answers: tuple[int, dict[str, str], bytes]):
-    """A server that gives these answers, one after the other. Yields its URL and the requests that it received."""
+    """Run a server that returns the given responses in order. Yield its URL and the list of received requests."""
     waiting, received = list(answers), []
 
     class Handler(BaseHTTPRequestHandler):
@@ -34,7 +34,7 @@ def answering(*answers: tuple[int, dict[str, str], bytes]):
             self.wfile.write(body)
 
         def log_message(self, *_):
-            """Keep stderr clean."""
+            """Suppress request logging to stderr."""
 
     with HTTPServer(("127.0.0.1", 0), Handler) as server:
         thread = threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True)
@@ -69,7 +69,7 @@ def test_clusters_of_a_server_are_shown_as_those_of_the_home(home, monkeypatch, 
         assert run(["cluster", "show", css.cluster_name, "--json"]) == 0
         shown = json.loads(_out(capsys))
         asked = css.call("GET", f"/api/v1/clusters/{css.cluster_id}")
-        shown["summary"]["facts"][2] = asked["summary"]["facts"][2]  # the speed, which a later reading may know
+        shown["summary"]["facts"][2] = asked["summary"]["facts"][2]  # the speed may only be known on a later read
         assert shown == asked | {"route": None}
         assert run(["cluster", "show", css.cluster_name]) == 0
         assert shown["nodes"][2]["url"] in _out(capsys)

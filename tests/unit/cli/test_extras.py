@@ -1,4 +1,4 @@
-"""Packages and plugins that Shardlift sends to hosts: what each file is, and how it is kept."""
+"""Tests for identifying and storing the packages and plugins that Shardlift uploads to hosts."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def test_a_plugin_is_kept_as_its_engine_lays_it_out(tmp_path: Path) -> None:
     assert extra == Extra("opensearch:3.4.0", "repository-s3")
     extras = Extras(tmp_path / "images")
     assert extras.find("opensearch:3.4.0", "repository-s3") is None
-    for _ in range(2):  # a second time replaces it
+    for _ in range(2):  # the second call replaces the stored file
         extras.keep(extra, file)
     kept = extras.find("opensearch:3.4.0", "repository-s3")
     assert kept is not None
@@ -117,7 +117,7 @@ async def test_packages_and_plugins_come_from_here_if_people_have_added_them(tmp
 
 
 def test_the_host_agent_knows_the_same_built_in_plugins() -> None:
-    """The agent is one file for the shell, so it has a list of its own."""
+    """The host agent is a standalone shell script, so it has its own copy of the list."""
     listed = re.search(r"case \$1 in ([\w |-]+)\) : ;;", program().decode())
     assert listed is not None
     names = set(listed[1].split(" | "))

@@ -1,4 +1,4 @@
-"""Commands that a new user is likely to guess either work, or name the command that does."""
+"""Tests that the commands a new user is likely to try either work or suggest the correct command."""
 
 from __future__ import annotations
 

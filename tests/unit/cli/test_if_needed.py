@@ -1,4 +1,4 @@
-"""`upgrade --if-needed` and `--until approval`, on simulated clusters without a server."""
+"""Tests for `upgrade --if-needed` and `--until approval`, using simulated clusters without a server."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ TO_CANARY = ("upgrade", "books", *TO, "--canary", "--watch", "--until", "approva
 
 @pytest.fixture(autouse=True)
 def long_lease(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("SHARDLIFT_CLUSTER_LEASE_S", "60")  # a busy machine must not let it run out
+    monkeypatch.setenv("SHARDLIFT_CLUSTER_LEASE_S", "60")  # so that the lease does not expire on a busy machine
 
 
 def create(shardlift, name: str, image: str = "opensearch:2.19.4") -> None:

@@ -1,4 +1,4 @@
-"""An upgrade that has no task yet is still "the upgrade of this cluster"."""
+"""Tests that a cluster name resolves to its pending upgrade, even before that upgrade has a task."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ SIM = ("--image", "opensearch:2.19.4", "--driver", "sim", "--data", "1MiB", "--s
 
 @pytest.fixture(autouse=True)
 def long_lease(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("SHARDLIFT_CLUSTER_LEASE_S", "60")  # a busy machine must not let it run out
+    monkeypatch.setenv("SHARDLIFT_CLUSTER_LEASE_S", "60")  # so that the lease does not expire on a busy machine
 
 
 @pytest.fixture
 def restarted(books) -> str:
-    """Return the ID of an earlier task that has succeeded."""
+    """Run a successful restart and return its task ID."""
     return books("restart", "books", "--node", "2", "--watch", "--json")[1]["task_id"]
 
 

@@ -1,4 +1,4 @@
-"""Query files in each format. Every entry is either used or listed with its true reason."""
+"""Tests for parsing query files in every format. Each entry must be used, or skipped with the correct reason."""
 
 from __future__ import annotations
 
@@ -98,7 +98,7 @@ def test_any_text_gives_only_requests_that_read(parts: list[str]) -> None:
         assert (request.method, request.path.isprintable(), " " in request.path) == ("GET", True, False)
 
 
-# Each fragment, and what becomes of its lines: the path of a query, or the reason to skip it.
+# Maps each fragment to the expected result for its lines: a query path or a skip reason.
 FRAGMENTS = {
     "": [],
     "# GET a/_search": [],

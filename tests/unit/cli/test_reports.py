@@ -1,4 +1,4 @@
-"""The report on a task keeps what a retry or a resume overwrites."""
+"""Tests that a task report includes the failures and waits that a retry or resume overwrites."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""After a failed restore, the printed command restores exactly what the safety snapshot has saved."""
+"""Tests that the undo command printed after a failed restore selects exactly the indices in the safety snapshot."""
 
 from __future__ import annotations
 

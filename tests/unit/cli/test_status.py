@@ -1,4 +1,4 @@
-"""What `status`, `task show` and the short answers print."""
+"""Tests for the output of `status`, `task show` and the task control commands."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def status_of(one: Standing, elected: str) -> dict:
 
 
 def planned(one: Standing, **changes) -> Standing:
-    """Return the standing with another plan for its first node."""
+    """Return a copy of the cluster state with the given changes applied to the first node's plan."""
     first, *others = one.task.plan.batches
     plan = replace(one.task.plan, batches=((replace(first[0], **changes),), *others))
     return replace(one, task=replace(one.task, plan=plan))

@@ -1,4 +1,4 @@
-"""What `--watch` shows: the view of a terminal, the log of a pipe, and the end of both."""
+"""Tests for `--watch` output: the live terminal view, the log written to a pipe, and the final result."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def with_progress(task: Task, at: int, progress: dict[str, object]) -> Task:
 
 
 def followed(done: int, progress: dict[str, object] | None = None, *, nodes: int = 3, at_once: int = 1) -> Followed:
-    """Return an upgrade after so many sub-steps of a minute each, with its summary."""
+    """Return a tracked upgrade and its summary after `done` sub-steps of one minute each."""
     cluster, now = make_cluster("p1", make_image("2.19.4"), "books", nodes=nodes), START + timedelta(minutes=done)
     task = with_progress(make_task(cluster, IMAGE, done=done, id="t1"), done, progress or {})
     starts = range(done // STEPS * STEPS + STEPS, (done // STEPS + at_once) * STEPS, STEPS)
@@ -65,7 +65,7 @@ def followed(done: int, progress: dict[str, object] | None = None, *, nodes: int
 
 
 def drawn(view: TaskView, rows: int = 24, encoding: str = "utf-8") -> list[str]:
-    """The spinner and the time of a running sub-step depend on the clock."""
+    """Render the view as plain text lines, masking the clock-dependent spinner and elapsed time."""
     sheet = Sheet(Console(file=io.TextIOWrapper(io.BytesIO(), encoding), width=80, height=rows))
     view.draw(sheet)
     assert max(line.cell_len for line in sheet.lines) <= 80
@@ -254,7 +254,7 @@ def test_the_warnings_of_a_command_are_sentences(capsys) -> None:
 
 
 def answer(keys: Keys, terminal: int, typed: bytes) -> bool:
-    """Type after a moment of quiet, and return whether that approves."""
+    """Type the given keys after the quiet period, and return whether they count as approval."""
     keys.pressed()
     time.sleep(keys.quiet_s)
     assert (keys.pressed(), keys.ready) == ("", True)

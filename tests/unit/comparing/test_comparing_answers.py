@@ -1,4 +1,4 @@
-"""What counts as a difference between two answers, and how differences become findings."""
+"""Tests for detecting differences between two query responses and grouping them into findings."""
 
 from __future__ import annotations
 

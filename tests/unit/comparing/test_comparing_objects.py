@@ -1,4 +1,7 @@
-"""How the sandbox gets the cluster's stored objects. tests/long/hosts/test_comparison_gate.py runs them."""
+"""Tests for copying a cluster's stored objects to the sandbox.
+
+tests/long/hosts/test_comparison_gate.py runs the copied objects.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The queries of a comparison: from a file, from the cluster and from the mappings; and the indices that get them."""
+"""Tests for preparing a comparison's queries (from a file, captured or generated) and selecting its indices."""
 
 from __future__ import annotations
 

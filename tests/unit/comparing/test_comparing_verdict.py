@@ -1,4 +1,4 @@
-"""The application comes first in a comparison: its findings, its counts, and the gate."""
+"""Tests that a comparison prioritizes application queries in its findings, counts and CI gate."""
 
 from __future__ import annotations
 

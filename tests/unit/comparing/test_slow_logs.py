@@ -1,4 +1,7 @@
-"""Slow logs are streamed and sampled. Real engines wrote those in tests/data, for `slow_logs.SEARCHES`."""
+"""Tests for streaming and sampling slow logs.
+
+The logs in tests/data were written by real engines running `slow_logs.SEARCHES`.
+"""
 
 from __future__ import annotations
 
@@ -39,7 +42,7 @@ def print_with_jq(line: str, **options) -> str:
 
 
 def embed_source(line: str) -> str:
-    """Elasticsearch 7.1 wrote the source as an object."""
+    """Convert the entry's `source` field from a string to an object, as Elasticsearch 7.1 writes it."""
     entry = json.loads(line) if line.startswith("{") else {}
     return json.dumps({**entry, "source": json.loads(entry["source"])}) if "source" in entry else line
 
@@ -54,7 +57,7 @@ COLLECTORS = {
     "jq -cS": lambda line: print_with_jq(line, sort_keys=True, separators=(",", ":")),
     "source as an object": embed_source,
 }
-# The entry that the engine writes when the slow log is enabled mentions the slow log, but is no part of it.
+# The engine logs this when the slow log is enabled. It mentions the slow log but is not a slow log entry.
 UPDATE = "[journal] updating [index.search.slowlog.threshold.query.trace] from [-1] to [0ms]"
 SERVER_LINES = (
     json.dumps({"type": "server", "timestamp": "2026-01-05T02:00:00,000Z", "level": "INFO", "message": UPDATE}),
@@ -63,7 +66,7 @@ SERVER_LINES = (
 
 
 def read_sample(file: Path, lines: list[str]) -> tuple[QueryFile, dict[Skip, int]]:
-    """Return what the server reads, and how many entries the command has dropped."""
+    """Sample the lines. Return the query file that the server parses and the CLI's dropped entry counts by reason."""
     file.write_text("\n".join(lines), "utf-8")
     fields = read_query_file(file)
     sampling = fields.get("sampling", {"gaps": [], "skipped": []})

@@ -1,4 +1,4 @@
-"""Root's commands read the settings of the service as systemd does."""
+"""Tests that commands run as root parse the service's environment file the same way as systemd."""
 
 from __future__ import annotations
 
@@ -33,6 +33,6 @@ def test_a_line_means_what_systemd_reads(line: str, value: str | None) -> None:
         for encoding in ("utf-8", "utf-8-sig", "latin-1"):
             assert variables(text.encode(encoding)).get("A") == value
     windows = f"X=1\n{line}\nB=2\n".replace("\n", "\r\n").encode()
-    if "\\\n" not in line:  # there, systemd continues at the next line
+    if "\\\n" not in line:  # systemd treats this as a line continuation
         assert variables(windows).get("A") == value
         assert variables(windows)["B"] == "2"

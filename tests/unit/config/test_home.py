@@ -1,4 +1,4 @@
-"""Shardlift protects its home from other users, and explains a damaged or incomplete one."""
+"""Tests for state directory permissions, and for the errors reported when it is corrupt or incomplete."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def home(fast_home: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 @pytest.fixture
 def shardlift(home: Path, capsys: pytest.CaptureFixture[str]) -> Shardlift:
-    """Run a command with this home. It must not end with a traceback or an unexpected error."""
+    """Return a CLI runner for the state directory that asserts there is no traceback or unexpected error."""
 
     def call(*arguments: str) -> tuple[int, str, str]:
         code = run(arguments)
@@ -66,7 +66,7 @@ def mode(path: Path) -> int:
 
 
 def exposed(home: Path) -> list[str]:
-    """Return files that other users can open, and folders that they can list or change."""
+    """Return the files that other users can open and the directories that they can list or modify."""
     return [
         f"{path} {mode(path):o}"
         for path in (home, *home.rglob("*"))
@@ -79,7 +79,7 @@ def make_cluster(shardlift: Shardlift) -> None:
     assert code == 0, err
 
 
-# ---- other users -----------------------------------------------------------------------------------------------------
+# ---- Permissions ----
 
 
 @pytest.mark.usefixtures("usual_umask")
@@ -101,7 +101,7 @@ def test_an_older_home_is_closed_at_the_next_start(shardlift: Shardlift, home: P
     for file in (engine / "lib" / "core.jar", home / "home.id.lock", home / "host-commands" / "ssh.log"):
         file.touch()
     for path in (home, *home.rglob("*")):
-        if path.name != "master.key":  # `test_keys` has that: it is reported, not corrected
+        if path.name != "master.key":  # its mode is reported rather than corrected; see `test_keys`
             path.chmod(0o755 if path.is_dir() else 0o644)
     assert shardlift("project", "list")[0] == 0
     assert mode(home) == _HOME_MODE
@@ -121,7 +121,7 @@ def test_a_shared_folder_keeps_its_mode(shardlift: Shardlift, home: Path) -> Non
 
 @pytest.mark.usefixtures("usual_umask")
 def test_a_folder_with_other_things_in_it_keeps_its_mode(shardlift: Shardlift, home: Path) -> None:
-    """The home may be a shared folder like /srv."""
+    """The state directory can be a shared directory such as /srv."""
     (home / "website").mkdir(parents=True)
     home.chmod(0o755)
     others = [home / name for name in ("serve.py", "daemon.lock", "credentials.html")]
@@ -136,7 +136,7 @@ def test_a_folder_with_other_things_in_it_keeps_its_mode(shardlift: Shardlift, h
 
 
 def test_an_archive_with_a_hard_link_keeps_its_mode(shardlift: Shardlift, home: Path) -> None:
-    """A pull may link an archive, so the user's file would change too."""
+    """`image pull` can hard-link an archive, so changing its mode would also change the user's file."""
     shared = home.parent / "opensearch.zip"
     shared.touch()
     shared.chmod(0o644)
@@ -155,7 +155,7 @@ def test_an_existing_empty_folder_keeps_its_mode(shardlift: Shardlift, home: Pat
     assert mode(home) == 0o755
 
 
-# ---- an unexpected error ---------------------------------------------------------------------------------------------
+# ---- Unexpected errors ----
 
 
 def test_the_log_of_an_unexpected_error_follows_no_link(
@@ -167,7 +167,7 @@ def test_the_log_of_an_unexpected_error_follows_no_link(
     (folder / "shardlift.log").symlink_to(victim)
     monkeypatch.setenv("TMPDIR", str(folder))
     monkeypatch.setattr("tempfile.tempdir", None)
-    for home in (fast_home / "missing", folder):  # one that cannot be written, and one with the link in it
+    for home in (fast_home / "missing", folder):  # the first is not writable; the second has the symlink
         monkeypatch.setenv("SHARDLIFT_HOME", str(home))
 
         assert run(["image", "list"], Session(Raises(ZeroDivisionError))) == 1
@@ -177,7 +177,7 @@ def test_the_log_of_an_unexpected_error_follows_no_link(
     assert victim.read_text() == "precious"
 
 
-# ---- a lost database -------------------------------------------------------------------------------------------------
+# ---- Lost database ----
 
 
 def _remove(path: Path) -> None:
@@ -237,7 +237,7 @@ def test_images_are_no_trace_of_a_database(shardlift: Shardlift, home: Path) -> 
     assert shardlift("project", "list")[0] == 0
 
 
-# ---- damaged homes ---------------------------------------------------------------------------------------------------
+# ---- Corrupt state directories ----
 
 
 def _newer(home: Path) -> None:
@@ -252,7 +252,7 @@ def _garbage(home: Path) -> None:
 
 
 def _torn(home: Path) -> None:
-    """Cut the database after its first page, like an incomplete copy."""
+    """Truncate the database after its first page to simulate an incomplete copy."""
     with sqlite3.connect(home / "shardlift.db") as database:
         database.execute("PRAGMA wal_checkpoint(TRUNCATE)")
     os.truncate(home / "shardlift.db", 4096)
@@ -294,7 +294,7 @@ def test_a_damaged_home_says_what_is_wrong_and_what_to_do(
 ) -> None:
     make_cluster(shardlift)
     damage(home)
-    # A server works without a profile.
+    # The server does not need a credentials profile.
     serve = () if damage is _credentials else (("serve", "--port", "0", "--json"),)
     for command in (("key", "create", "--json"), *serve):
         code, out, err = shardlift(*command)
@@ -335,7 +335,7 @@ def test_a_process_that_got_the_id_of_a_killed_server_is_no_server(home: Path) -
 
 
 def test_root_follows_no_link_in_the_home_of_another_user(home: Path, fast_home: Path) -> None:
-    """The link leads to what would be a valid note of a server, which only root can read."""
+    """The symlink points to a valid serve.json file that only root can read."""
     needs.root()
     home.mkdir()
     fast_home.chmod(0o755)
@@ -349,9 +349,9 @@ def test_root_follows_no_link_in_the_home_of_another_user(home: Path, fast_home:
 
 @contextmanager
 def modes_stop_root() -> Iterator[None]:
-    """Take the right to ignore file modes away from this thread. Other users do not have it."""
+    """Temporarily drop the capabilities that let root bypass file permissions in this thread."""
     libc = ctypes.CDLL(None)
-    header, rights = (ctypes.c_uint32 * 2)(0x20080522), (ctypes.c_uint32 * 6)()  # version 3 of Linux's capabilities
+    header, rights = (ctypes.c_uint32 * 2)(0x20080522), (ctypes.c_uint32 * 6)()  # Linux capabilities version 3
     assert libc.capget(header, rights) == 0
     effective = rights[0]
     rights[0] &= ~0b110  # CAP_DAC_OVERRIDE and CAP_DAC_READ_SEARCH
@@ -380,7 +380,7 @@ def test_a_home_that_cannot_be_written_is_named(
     assert "remedy: run the command as the owner" in err
 
 
-# ---- several at once -------------------------------------------------------------------------------------------------
+# ---- Concurrency ----
 
 
 async def test_many_at_once_make_one_first_project(fast_home: Path) -> None:

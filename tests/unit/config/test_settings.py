@@ -1,4 +1,4 @@
-"""How Shardlift reads its settings: units, paths, old names and misspelled ones."""
+"""Tests for loading settings: units, paths, deprecated names and misspelled names."""
 
 from __future__ import annotations
 
@@ -135,5 +135,5 @@ def test_no_variable_of_our_own_programs_counts_as_misspelled(capsys: pytest.Cap
     files = [file for folder in folders for file in (ROOT / folder).rglob("*") if file.suffix in {".py", ".sh", ".env"}]
     names = {name for file in files for name in re.findall(r"SHARDLIFT_[A-Z]\w*[A-Z]\b", file.read_text("utf-8"))}
     assert "SHARDLIFT_ACTION" in names
-    warn_of_unknown(names - {"SHARDLIFT_SECRET_LEAK"})  # a test invents this one
+    warn_of_unknown(names - {"SHARDLIFT_SECRET_LEAK"})  # made up by a test
     assert capsys.readouterr().err == ""

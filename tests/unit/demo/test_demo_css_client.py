@@ -1,4 +1,4 @@
-"""The demo's client of the CSS API signs its requests, and follows the upgrade."""
+"""Tests that the demo's CSS API client signs its requests and follows an upgrade."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ CREDENTIALS = Credentials("http://127.0.0.1:1", "p1", "demo", "AKDEMO", "sk-demo
 
 
 def detail(status: str = "RUNNING", *steps: str, node: str = "n-1") -> httpx.Response:
-    """An answer of UpgradeDetail with sub-steps of these states."""
+    """Return an UpgradeDetail response whose sub-steps have the given statuses."""
     shown = [{"order": at, "name": f"s{at}", "status": state} for at, state in enumerate(steps)]
     nodes = {"currentNodeName": node, "totalNodes": "n-1", "completedNodes": "" if node else "n-1"}
     return httpx.Response(200, json={"detailList": [{"status": status, **nodes, "currentNodeDetail": shown}]})

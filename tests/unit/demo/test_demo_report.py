@@ -1,4 +1,4 @@
-"""The result of the demo: the report lists every problem."""
+"""Tests that the demo's final report lists every problem."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.support.clusters.samples import IMAGE, a_task
 
 
 def report(**changes: object) -> Report:
-    """A good run, with changes to its results or to the report."""
+    """Return the report of a successful run, with `changes` applied to its results or its own fields."""
     probe = Probe(ClusterClient(["http://127.0.0.1:1"]), ["a"])
     results = Probed(
         result="SUCCESS",

@@ -1,4 +1,4 @@
-"""Faults of simulated clusters have a limited number, and real clusters have none."""
+"""Tests that injected faults are limited in number and allowed only on simulated clusters."""
 
 from __future__ import annotations
 

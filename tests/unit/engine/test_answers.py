@@ -1,7 +1,7 @@
-"""Each call and each parser of `engine/` meets answers that real nodes gave. The assertions are in support/answers.
+"""Tests that run every call and parser in `engine/` against responses recorded from real nodes.
 
-What cannot run in the test archives is listed here, with the class of the engine's source that writes the answer.
-test_answers_of_classes.py has such answers.
+The assertions are in support/answers. Anything that the test archives cannot run is listed here, together with the
+engine source class that writes the response. test_answers_of_classes.py covers those responses.
 """
 
 from __future__ import annotations
@@ -21,14 +21,14 @@ from tests.support.answers.scenes import SCENES
 from tests.support.answers.stage import replayed
 
 ES, OS = EngineKind.ELASTICSEARCH, EngineKind.OPENSEARCH
-# No build of ISM is available. test_restore_lifecycle.py has responses as these classes write them.
+# No ISM build is available. test_restore_lifecycle.py uses responses modeled on these classes.
 ISM_CLASSES = {
     "cluster_objects.ISM_MANAGED": "RestExplainAction",
     "cluster_objects.ism_managed": "ExplainResponse",
     "cluster_objects.ism_assignment_call": "RestAddPolicyAction, RestRemovePolicyAction",
     "cluster_objects.ism_failure": "ISMStatusResponse",
 }
-# Calls and parsers for what only one engine has.
+# Calls and parsers for features that only one engine has.
 ONLY = {
     ES: {
         *("calls.JOBS", "calls.exclude_from_voting_first", "readiness.AGENTS", "readiness.agents_of"),
@@ -50,7 +50,7 @@ ONLY = {
         *("cluster_objects.ISM_POLICIES", "cluster_objects.ism_policies", *ISM_CLASSES),
     },
 }
-# Calls and parsers for what Elasticsearch has, but none of its test archives.
+# Calls and parsers for Elasticsearch features that none of its test archives has.
 CLASSES = {
     "calls.exclude_from_voting_first": "RestAddVotingConfigExclusionAction, from 7.0 to 7.7",
     "calls.data_stream": "GetDataStreamAction",
@@ -60,10 +60,10 @@ CLASSES = {
     "readiness._deprecation": "DeprecationIssue",
     "readiness.deprecations_of_6": "DeprecationInfoAction.Response; long/engines/test_application_restores.py runs it",
 }
-# Calls only for releases that were recorded without security. The first two use the printed role in
-# long/engines/test_application_restores.py. The last needs the same privilege as `calls.STATS`.
+# Calls sent only to releases that were recorded without security. long/engines/test_application_restores.py runs the
+# first two with the generated role. The last needs the same privilege as `calls.STATS`.
 UNSECURED = {"readiness.DEPRECATIONS_6", "readiness.DATE_FORMATS", "readiness.NESTED"}
-# Fields that no recorded answer has.
+# Fields that appear in no recorded response.
 FIELDS = {
     "cluster_manager_node": "ClusterState of OpenSearch, for the metric of that name",
     "index.version.compatibility": "IndexMetadata",
@@ -94,7 +94,10 @@ async def test_a_scene_reads_the_right_values_in_real_answers(reference: str, sc
 
 @dataclass
 class Met:
-    """What ran on the answers of one engine. `by_role`: the calls that a secured cluster got from a printed role."""
+    """The calls and parsers that ran against one engine's recorded responses.
+
+    `by_role`: the calls that were sent to a secured cluster with a role that Shardlift generates.
+    """
 
     names: set[str] = field(default_factory=set)
     by_role: set[str] = field(default_factory=set)
@@ -138,7 +141,7 @@ def _keys(value: object) -> Iterator[str]:
 
 
 def test_each_field_that_a_parser_reads_is_in_a_real_answer() -> None:
-    """A parser also runs without an error on a field that no engine writes."""
+    """Running a parser is not enough, because reading a field that no engine writes raises no error."""
     real = {key for reference in references() for one in exchanges(reference) for key in _keys(one.answer)}
     read = {name for parser in code.parsers().values() for name in code.fields_of(parser)}
     assert read - real == FIELDS.keys(), f"show new ones in a scene, and {HOW}; or name their class in FIELDS"
@@ -146,7 +149,7 @@ def test_each_field_that_a_parser_reads_is_in_a_real_answer() -> None:
 
 @pytest.mark.parametrize("reference", references())
 def test_the_engines_refused_nothing_to_the_printed_roles(reference: str) -> None:
-    """long/engines/test_roles.py tries the roles as they are now."""
+    """Check the roles as they were recorded. long/engines/test_roles.py tests the current definitions."""
     assert refusals(exchanges(reference)) == []
 
 

@@ -1,6 +1,7 @@
-"""Parsers for features that the test archives lack. Each test names the classes that write the answer.
+"""Tests for the parsers of features that the test archives lack.
 
-Where real nodes answer the same request with other content, the test begins with their answer.
+Each test cites the engine classes that write the response. If real nodes respond to the same request with different
+content, the test starts from their recorded response.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ ES_7, ES_8, ES_9 = "elasticsearch:7.17.29", "elasticsearch:8.19.21", "elasticsea
 
 
 def with_tasks(reference: str, *names: str, **more: object) -> dict:
-    """Return a real state in which tasks of these names have replaced the engine's own `health-node`."""
+    """Return a recorded cluster state with extra persistent tasks, copied from the engine's `health-node` task."""
     (real,) = answer_to(reference, "settings", calls.JOBS)["metadata"]["persistent_tasks"]["tasks"]
     tasks = [{"task": {name: real["task"]["health-node"]}} for name in names]
     return {"metadata": {"persistent_tasks": {"tasks": [real, *tasks]}, **more}}
@@ -34,14 +35,14 @@ def with_tasks(reference: str, *names: str, **more: object) -> dict:
     ],
 )
 def test_jobs(reference: str, names: list[str], modes: dict[str, bool], working: set[str]) -> None:
-    """`MlTasks` and `TransformField` have the names. `MlMetadata` and `TransformMetadata` write the modes."""
+    """Task names come from `MlTasks` and `TransformField`; upgrade modes from `MlMetadata` and `TransformMetadata`."""
     more = {feature: {"upgrade_mode": on} for feature, on in modes.items()}
     assert parse.jobs(with_tasks(reference, *names, **more)) == working
 
 
 @pytest.mark.parametrize(("reference", "paused"), [(ES_7, {"ml"}), (ES_8, {"ml", "transform"})])
 async def test_transforms_only_count_where_they_can_pause(reference: str, paused: set[str]) -> None:
-    """`SetTransformUpgradeModeAction` came with 8.18."""
+    """`SetTransformUpgradeModeAction` was added in Elasticsearch 8.18."""
     answers = [(call, answer_to(reference, "settings", call)) for call in (calls.IDENTITY, calls.VERSIONS)]
     answers.append((calls.JOBS, with_tasks(ES_8, "xpack/ml/job", "data_frame/transforms")))
     known = [Exchange(UPGRADER, request_of(call), 200, answer) for call, answer in answers]
@@ -50,13 +51,16 @@ async def test_transforms_only_count_where_they_can_pause(reference: str, paused
 
 
 def test_announced_shutdowns() -> None:
-    """`NodesShutdownMetadata` and `SingleNodeShutdownMetadata`, alike in 7.17 and 8.19."""
+    """The response follows `NodesShutdownMetadata` and `SingleNodeShutdownMetadata`, in both 7.17 and 8.19."""
     nodes = {name: {"node_id": name, "type": "RESTART", "reason": "patch", "node_seen": True} for name in ("i1", "i2")}
     assert parse.leaving({"metadata": {"node_shutdown": {"nodes": nodes}}}) == {"i1", "i2"}
 
 
 def test_deprecations() -> None:
-    """`DeprecationInfoAction.Response` and `DeprecationIssue`; `IndexDeprecationChecker` writes `reindex_required`."""
+    """The response follows `DeprecationInfoAction.Response` and `DeprecationIssue`.
+
+    `IndexDeprecationChecker` writes `reindex_required`.
+    """
 
     def issue(level: str, **more: object) -> dict[str, object]:
         return {
@@ -98,7 +102,7 @@ def test_deprecations() -> None:
     ],
 )
 def test_mounted_indices(reference: str, name: str, uuid: str) -> None:
-    """Elasticsearch's `SearchableSnapshotsSettings` and OpenSearch's `IndexSettings` have the names."""
+    """The setting names come from Elasticsearch's `SearchableSnapshotsSettings` and OpenSearch's `IndexSettings`."""
     state = answer_to(reference, "backups", snapshots.MOUNTS)
     state["metadata"]["indices"]["later"]["settings"] |= {name: "nightly", uuid: "u1"}
     assert snapshots.mounted(state) == (Mount("later", "nightly", "u1"),)

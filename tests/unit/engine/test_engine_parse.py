@@ -1,8 +1,10 @@
-"""What we read in answers of real nodes (tests/data/engine, captured from a two-node cluster of each version).
+"""Tests for parsing the responses in tests/data/engine, captured from a two-node cluster of each version.
 
-Each cluster had: `books` (2 shards, 1 replica, documents), `.dotted-x`, `shut` (closed), `lonely` (3 replicas, so two
-never find a place), `pinned` (must stay in zone z1), a snapshot of books and .dotted-x, two foreign settings. The sizes
-of copies come from `_cat/shards`. Tests vary these answers; test_answers.py has those to the very requests of today.
+Each cluster had the indices `books` (2 shards, 1 replica, with documents), `.dotted-x`, `shut` (closed), `lonely` (3
+replicas, so two stay unassigned) and `pinned` (restricted to zone z1), a snapshot of books and .dotted-x, and two
+settings from another client. Shard copy sizes come from `_cat/shards`.
+
+These tests modify the responses. test_answers.py replays responses to the exact requests that Shardlift sends.
 """
 
 from __future__ import annotations
@@ -71,7 +73,7 @@ def test_members_with_load(cluster: str) -> None:
 
 @pytest.mark.parametrize("cluster", CLUSTERS)
 def test_we_read_every_field_that_we_request_of_nodes(cluster: str) -> None:
-    """With all fields, the answer of a thousand nodes has tens of megabytes."""
+    """Without filtering, the response for a thousand nodes is tens of megabytes."""
     state, info = read(cluster, "members"), read(cluster, "nodes")
     for at, node in enumerate(info["nodes"].values()):
         node["plugins"] = [{"name": "analysis-icu", "version": "1", "description": "words"}] * at
@@ -130,7 +132,7 @@ def test_an_imported_archive_counts_as_an_index_of_the_version_that_imported_it(
 
 
 def test_a_copy_for_searches_alone_is_no_second_copy() -> None:
-    """OpenSearch never makes it the primary, so the index would be red without the other node."""
+    """OpenSearch never promotes a search-only replica, so the index turns red if the primary's node stops."""
     entries = [
         {"primary": True, "state": "STARTED", "node": "i1", "searchOnly": False},
         {"primary": False, "state": "STARTED", "node": "i2", "searchOnly": True},
@@ -157,7 +159,7 @@ def test_indices(cluster: str) -> None:
     kind, version = kind_and_version(cluster)
     assert books.created_by is kind
     if version >= Version(8, 9, 0):
-        version = Version(version.major, 0, 0)  # the id is an index format number from there on
+        version = Version(version.major, 0, 0)  # since 8.9, the ID is an index format number
     assert books.created_on == version
     assert indices["pinned"].settings["index.routing.allocation.require.zone"] == "z1"
 
@@ -201,7 +203,7 @@ def test_settings_voting_and_snapshots(cluster: str) -> None:
 
 
 def test_settings_have_only_the_defaults_that_we_need() -> None:
-    """Lists as 7 and later write them, and as 6.8 does; a filter may have dropped an empty layer."""
+    """Cover list settings in both the 6.8 and 7+ formats, and an empty layer that the response filter dropped."""
     defaults = {
         "cluster.routing.allocation.awareness.attributes": ["zone", "rack"],
         "cluster.routing.allocation.awareness.force.zone.values": "[]",
@@ -270,7 +272,7 @@ def test_the_explanation_of_a_moving_copy_says_that_it_moves() -> None:
 @pytest.mark.parametrize("cluster", CLUSTERS)
 def test_recoveries(cluster: str) -> None:
     found = [recovery for recovery in parse.recoveries(read(cluster, "recoveries")) if recovery.index == "books"]
-    assert len(found) == 2  # one replica of each shard; the primaries came from nowhere
+    assert len(found) == 2  # one replica per shard; the primaries have no source node
     for recovery in found:
         assert {recovery.source, recovery.target} == {"n1", "n2"}
         assert recovery.done

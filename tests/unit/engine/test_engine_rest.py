@@ -1,4 +1,4 @@
-"""Which requests each method sends to which version, and what an observation has if some of them fail."""
+"""Tests for the requests that `RestEngine` sends to each version, and for observations when some requests fail."""
 
 from __future__ import annotations
 
@@ -54,13 +54,13 @@ async def test_an_observation_is_complete(cluster: str) -> None:
     ("own", "expected"),
     [
         (Reply(200, {"nodes": {"x": {"version": "1.3.20"}}}), {"n1": "1.3.20", "n2": "7.10.2"}),
-        (REFUSED, {"n2": "7.10.2"}),  # a member, but of unknown version
+        (REFUSED, {"n2": "7.10.2"}),  # n1 is a member, but its version is unknown
     ],
 )
 async def test_an_opensearch_node_among_elasticsearch_nodes_is_asked_itself(
     own: Reply, expected: dict[str, str]
 ) -> None:
-    """Elasticsearch 7.10.2 says 7.10.2 of an OpenSearch 1.3.20 node in its cluster (seen on real nodes)."""
+    """Elasticsearch 7.10.2 reports an OpenSearch 1.3.20 node in its cluster as 7.10.2 (observed on real nodes)."""
     true_self = FakeNode(recorded("elasticsearch-7.10.2", {"GET /_nodes/_local": own}))
     mine = Reply(200, {"nodes": {"y": {"version": "7.10.2"}}})
     other = FakeNode(recorded("elasticsearch-7.10.2", {"GET /_nodes/_local": mine}))
@@ -81,7 +81,7 @@ async def test_optional_parts_of_an_observation_stay_unknown() -> None:
     assert (seen.running_work, seen.dangling, seen.backups) == (None, None, {})
 
 
-# What real nodes of 2.19.4 and 8.19.0 answered, and an answer from Elastic's documents for the build that we lack.
+# Responses from real 2.19.4 and 8.19.0 nodes, and one from Elastic's documentation for a build that is not available.
 TEMPLATES = {
     "templates": {"l1": {"settings": {"index.store.hybrid.mmap.extensions": ["dvd"]}}},
     "component_template": {
@@ -342,7 +342,7 @@ async def test_recoveries_include_hidden_indices_where_allowed(cluster: str, wil
 
 async def test_a_nodes_own_requests_are_asked_of_itself() -> None:
     async with engine_on() as (engine, node):
-        assert await engine.in_flight("n1") == 1  # the capture holds the listing itself, which a real filter leaves out
+        assert await engine.in_flight("n1") == 1  # the capture includes the listing task, which a real filter omits
     assert node.asked[-1].params["nodes"] == "_local"
 
 
@@ -373,7 +373,7 @@ async def test_snapshots_are_taken_listed_and_deleted() -> None:
         "GET /_cluster/state/metadata/books": Reply(200, {"metadata": {"indices": {"books": {"state": "open"}}}}),
         "GET /_cluster/state/metadata/data*": Reply(200, {}),
         "GET /_snapshot/none/_all": Reply(404, {"error": {"type": "repository_missing_exception"}}),
-        "PUT /_snapshot/mine/s1": Reply(400, there),  # what the second of two equal calls is answered
+        "PUT /_snapshot/mine/s1": Reply(400, there),  # the response to a duplicate request
         "PUT /_snapshot/mine/bad": Reply(400, {"error": {"type": "invalid_snapshot_name_exception", "reason": "no"}}),
         "PUT /_snapshot/mine": Reply(500, {"error": {"type": "repository_exception", "reason": "path.repo"}}),
         "DELETE /_snapshot/mine/s1": Reply(404, {"error": {"type": "snapshot_missing_exception"}}),

@@ -1,4 +1,7 @@
-"""Backups in repositories that answer as real ones did: `long/engines/test_backups.py` has the same on real nodes."""
+"""Tests for backup detection, using fake repositories that imitate real responses.
+
+`long/engines/test_backups.py` runs the same cases on real nodes.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +22,7 @@ from tests.support.clusters.engine_servers import HANG, Asked, FakeNode, Reply, 
 from tests.support.clusters.recorded_responses import recorded
 
 _DAY_MS = 86_400_000
-_LATER_MS = 2_000_000_000_000  # than the creation of the recorded indices
+_LATER_MS = 2_000_000_000_000  # later than the creation of the recorded indices
 _DISABLED = Reply(500, {"error": {"type": "repository_exception", "reason": "[b] The repository has been disabled"}})
 
 
@@ -30,7 +33,12 @@ def taken(name: str, day: int = 0, **more: object) -> dict[str, Any]:
 
 @dataclass
 class Repository:
-    """`reply`: to each call. `gone`: its files are, but the master remembers the list. `read`: of which snapshots."""
+    """A fake snapshot repository.
+
+    `reply`: a fixed response to every request.
+    `gone`: the snapshot files are lost, but the master still has the snapshot list.
+    `read`: the names of the snapshots whose details were read.
+    """
 
     snapshots: list[dict[str, Any]]
     settings: dict[str, str] = field(default_factory=dict)

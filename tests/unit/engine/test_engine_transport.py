@@ -1,4 +1,4 @@
-"""Which node gets a call, how often, and the error if none can answer."""
+"""Tests for the engine transport: node selection, retries, and the error raised if no node responds."""
 
 from __future__ import annotations
 
@@ -295,7 +295,7 @@ async def test_json_that_nests_without_an_end_is_named() -> None:
     ],
 )
 def test_a_url_keeps_its_brackets_and_its_path_and_gets_the_port_of_the_engines(given: str, asked: str) -> None:
-    """Not every machine has such an address or port to listen on."""
+    """Test the URL helper directly, because not every machine can listen on these addresses and ports."""
     assert transport._base(given) == asked
 
 

@@ -1,4 +1,4 @@
-"""The ends of the certificates that servers present."""
+"""Tests for reading the expiry dates of server certificates."""
 
 from __future__ import annotations
 

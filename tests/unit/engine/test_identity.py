@@ -1,4 +1,4 @@
-"""An answer of another cluster is never an answer, and no setting is ever written there."""
+"""Tests that the transport never reads from or writes to a node that belongs to a different cluster."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ SET = Call("PUT", "/_cluster/settings", body={"persistent": {"a": "b"}})
 
 @asynccontextmanager
 async def cluster(*uuids: str, known: str | None = None) -> AsyncIterator[tuple[Transport, list[FakeNode]]]:
-    """Nodes that name these clusters. Each answers `/who` with its number."""
+    """Start one fake node per cluster UUID. Each node responds to `/who` with its index."""
     nodes = [FakeNode(lambda _asked, at=at: Reply(200, {"node": at}), uuid) for at, uuid in enumerate(uuids)]
     async with listening(*nodes) as endpoints:
         transport = Transport(endpoints, request_timeout_s=2, cluster_uuid=known)
@@ -71,7 +71,7 @@ async def test_urls_of_two_clusters_are_an_error() -> None:
 
 
 async def test_a_cluster_that_does_not_say_its_id_is_reached() -> None:
-    """The login may lack the privilege."""
+    """The account may lack the privilege to read the cluster UUID."""
     async with cluster("", known="ours") as (transport, nodes):
         nodes[0].answer = _refuse
         assert await transport.ask(WHO) == {"node": 0}

@@ -1,4 +1,4 @@
-"""Shardlift believes only the operator's proxies about the address of a client."""
+"""Tests that forwarded client addresses are accepted only from trusted proxies."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.support.api.served import served_here
 
 
 def forged() -> Iterator[dict[str, str]]:
-    """Yield wrong tokens, each with another address in the client's own header."""
+    """Yield request headers with an invalid token, each with a different X-Forwarded-For address."""
     for number in range(1, 7):
         yield {"X-Auth-Token": "wrong", "X-Forwarded-For": f"198.51.100.{number}", "X-Forwarded-Proto": "https"}
 

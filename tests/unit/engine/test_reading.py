@@ -1,4 +1,4 @@
-"""Files with texts, secrets and certificates mean the same, whatever program saved them."""
+"""Tests for reading text, secret and certificate files in the encodings and formats that common tools write."""
 
 from __future__ import annotations
 

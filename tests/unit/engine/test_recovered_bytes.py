@@ -1,4 +1,4 @@
-"""The journal counts the bytes of each recovery once, also after a failure or a change of the cluster lease."""
+"""Tests that the journal counts each shard recovery's bytes once, even after a failed write or a lease takeover."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Registering a repository again must not delete the inline credentials that the engine hides in its responses."""
+"""Tests that re-registering a repository preserves the inline credentials that the engine omits from responses."""
 
 from __future__ import annotations
 
@@ -21,7 +21,10 @@ _INLINE = {"type": "s3", "settings": _VISIBLE["settings"] | _HIDDEN}
 
 @dataclass
 class Registry:
-    """An engine's repositories. `has_keystore`: the nodes have credentials for the bucket."""
+    """A fake of the engine's snapshot repository API.
+
+    `has_keystore`: the nodes have credentials for the bucket.
+    """
 
     repositories: dict[str, dict[str, Any]]
     has_keystore: bool
@@ -34,7 +37,7 @@ class Registry:
             if self.repositories.pop(name, None) is None:
                 return _error(404, "repository_missing_exception", f"[{name}] missing")
             return Reply(200, {"acknowledged": True})
-        self.repositories[name] = asked.body  # also if the verification fails
+        self.repositories[name] = asked.body  # stored even if verification fails
         if asked.params["verify"] == "true" and not (self.has_keystore or "secret_key" in asked.body["settings"]):
             return _error(500, "repository_verification_exception", f"[{name}] path is not accessible on master node")
         return Reply(200, {"acknowledged": True})

@@ -1,4 +1,4 @@
-"""Over SSH, the host and the cluster show whether a person has finished a node while Shardlift was lost."""
+"""Tests for detecting, over SSH, whether an operator finished a node manually while Shardlift was down."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ ERRANDS = Policy(script="/patch.sh", reboot=True)
 
 @dataclass
 class Case:
-    """Shardlift was lost in sub-step 7. It stands in for the cluster and the journal, too."""
+    """The state of a node after Shardlift was interrupted in sub-step 7. Also acts as the fake engine and journal."""
 
     target: str = "2.19.4"
     runs: str = "2.19.4"

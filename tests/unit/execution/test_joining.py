@@ -1,4 +1,4 @@
-"""The wait for a node ends when it joins, and never lets Shardlift ask without a pause."""
+"""Tests that waiting for a node ends as soon as it joins and never polls in a busy loop."""
 
 from __future__ import annotations
 
@@ -21,6 +21,6 @@ async def test_the_wait_ends_with_the_join_or_after_two_seconds(lab: Lab, joins_
     members = await engine.nodes() if answered else None
     node.boot_s = joins_in_s
     lab.world.start(node)
-    begun_s = lab.clock.elapsed_s()  # virtual
+    begun_s = lab.clock.elapsed_s()  # virtual time
     joined = await another_joins(SimpleNamespace(engine=engine, clock=lab.clock), members)
     assert (joined, lab.clock.elapsed_s() - begun_s) == (waited_s < 2, pytest.approx(waited_s, abs=0.1))

@@ -1,4 +1,4 @@
-"""Why a node that runs is not back under its name."""
+"""Tests for diagnosing why a running node has not rejoined the cluster under its name."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ LOST = NODES[0]
 
 
 class Lost:
-    """An engine whose node `stray` belongs to another cluster."""
+    """A fake engine whose node `stray` belongs to a different cluster."""
 
     def __init__(self, stray: str = "") -> None:
         self.stray = stray
@@ -25,7 +25,7 @@ class Lost:
 
 
 async def reason(stray: str = "", **members: str) -> str | None:
-    """`members`: transport addresses by node name."""
+    """Return the reason why the node is missing. `members` maps node names to transport addresses."""
     there: dict[str, NodeSeen] = {
         name: replace(member("ess-esn-1-1"), name=name, address=at) for name, at in members.items()
     }

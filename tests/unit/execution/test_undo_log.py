@@ -1,4 +1,4 @@
-"""Shardlift restores each cluster setting that it has changed, unless another client has changed it since."""
+"""Tests that Shardlift reverts each cluster setting it changed, unless another client has changed it since."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ VIRTUAL_TIME = True
 
 @pytest.fixture
 async def log(lab: Lab) -> UndoLog:
-    """The undo log of a task that has begun nothing."""
+    """Return the undo log of a task that has not started yet."""
     task, lease = await lab.submit(), await lab.service.leases.claim(lab.cluster.id)
     assert lease is not None
     return UndoLog(Journal(lab.service.store.database, lease), lab.service.backend.engine(lab.cluster), task.id)
@@ -41,7 +41,7 @@ async def test_the_value_of_someone_else_stays_and_is_reported(lab: Lab, log: Un
 
 
 async def test_the_value_of_someone_else_counts_after_the_task_not_during_it(lab: Lab, log: UndoLog) -> None:
-    """The safety check of each node sets our values again, and so does the next process after a crash."""
+    """The task's settings are reapplied by each node's safety check, and by the next process after a crash."""
     await log.set_value(REBALANCE, "none")
     lab.world.persistent[REBALANCE] = "replicas"
     (note,) = await log.reassert()
@@ -122,7 +122,7 @@ async def test_the_limit_of_someone_else_counts_at_once(lab: Lab, log: UndoLog, 
 
 
 async def test_a_limit_above_ours_counts_too(lab: Lab, log: UndoLog) -> None:
-    """Transient settings win over persistent ones."""
+    """Transient settings take precedence over persistent settings."""
     assert await log.set_limit(RATE, "40b", known=[None])
     lab.world.transient[RATE] = "20mb"
     assert not await log.set_limit(RATE, "80b", known=["40b"])
@@ -138,7 +138,7 @@ async def test_a_setting_counts_as_restored_only_when_the_cluster_says_so(
     await log.add_token(EXCLUDE_NAME, "a")
 
     async def accepts_only(*_setting: object) -> None:
-        """Answer like an engine that changes nothing."""
+        """Simulate an engine that acknowledges a setting without applying it."""
 
     with monkeypatch.context() as deaf:
         deaf.setattr(log._engine, "put_setting", accepts_only)
@@ -151,7 +151,7 @@ async def test_a_setting_counts_as_restored_only_when_the_cluster_says_so(
 
 @pytest.mark.parametrize("status", [None, 403, 404])
 async def test_jobs_pause_for_the_length_of_a_task(lab: Lab, log: UndoLog, status: int | None) -> None:
-    """An older release has no such call, and a login may lack the privilege. Then the jobs run on."""
+    """Jobs keep running if the release has no upgrade mode API or the account lacks the privilege."""
     lab.world.jobs |= {"ml"}
 
     def refuse(_when: str, what: str, _where: str) -> None:

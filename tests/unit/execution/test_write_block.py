@@ -1,4 +1,4 @@
-"""A write block counts once no earlier write can arrive any more. Otherwise a rebuilt index would lack documents."""
+"""Tests that blocking writes waits for in-flight writes, which a rebuilt index would otherwise lose."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tests.support.clusters.engine_servers import Asked, FakeNode, Reply, listen
 
 
 def writing(*indices: str) -> Reply:
-    """What `_tasks` answers while a bulk request for each of these indices is under way."""
+    """Return a `_tasks` response with one running bulk request for each of the given indices."""
     tasks = [
         {"node": "x", "id": at, "description": f"requests[1], index[{name}][0]"} for at, name in enumerate(indices)
     ]
@@ -19,7 +19,7 @@ def writing(*indices: str) -> Reply:
 
 
 async def blocked(version: str, block: dict[str, object], *writes: Reply) -> list[str]:
-    """Block writes to `books`, and return the requests. `writes` are the answers of `_tasks`, in their order."""
+    """Block writes to `books` and return the requests sent. `writes` are the `_tasks` responses, in order."""
     left = list(writes)
 
     def answer(asked: Asked) -> Reply:
@@ -47,14 +47,14 @@ async def test_the_engine_confirms_the_block() -> None:
 
 @pytest.mark.parametrize("version", ["8.19.0", "7.8.1"])
 async def test_an_unconfirmed_block_is_an_error(version: str) -> None:
-    """The engine answers 200, although a shard did not confirm that its writes have ended."""
+    """The engine returns 200 even if a shard did not confirm that its writes have finished."""
     with pytest.raises(EngineError, match="did not confirm the write block on books"):
         await blocked(version, {"acknowledged": False, "indices": [{"name": "books", "blocked": False}]})
 
 
 @pytest.mark.parametrize("version", ["8.19.0", "7.8.1"])
 async def test_earlier_writes_end_first(version: str) -> None:
-    """Neither the setting of Elasticsearch 7.8 nor a block that was there before waits for writes. Shardlift does."""
+    """Shardlift must poll for writes, because neither an existing block nor the 7.8 block setting waits for them."""
     answers = (writing("books", "films"), writing("books"), writing("films"))
     asked = await blocked(version, {"acknowledged": True, "indices": []}, *answers)
     assert asked[1:] == ["GET /_tasks"] * 3

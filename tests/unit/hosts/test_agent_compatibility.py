@@ -1,4 +1,4 @@
-"""An installed agent that sudo does not let Shardlift replace does the work that it can do safely."""
+"""Tests that an outdated host agent, which sudo rules prevent replacing, is used only for safe operations."""
 
 import pytest
 
@@ -8,7 +8,7 @@ from shardlift.hosts.agent.systemd import HostAgent, program
 from shardlift.hosts.protocol import Completed
 
 KEY, UNIT = "task-1", "opensearch.service"
-# What `version` prints.
+# The output of the agent's `version` command in each release.
 RELEASES = {
     "3e474f9c": "digest\tc34546ce4e4525dbfaa7321cd168f71ecb77971d026d6ccb5d0061ad8751487b\n",
     "1f3a1b29": "digest\t5696e2336ee693cc8bb4b78aa163e7c1ce2f26f1b4af996553022bccdb0cac5a\n",

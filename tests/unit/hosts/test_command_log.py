@@ -1,4 +1,4 @@
-"""The log of commands on hosts."""
+"""Tests for the log of commands run on hosts."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Edits of Compose files change only the necessary lines, and can be undone."""
+"""Tests that Compose file edits change only the necessary lines and can be undone."""
 
 from __future__ import annotations
 
@@ -227,7 +227,7 @@ def test_when_dashboards_are_ready(status: int, body: bytes, *, ready: bool) -> 
 
 
 class FlakyDocker:
-    """Fails its first command after part of the output."""
+    """A fake Docker client whose first command fails after partial output."""
 
     host = SimpleNamespace(name="host-1")
 

@@ -1,4 +1,4 @@
-"""Which engines in a container need a signal of their own."""
+"""Tests for selecting the engine processes in a container that must be signaled directly."""
 
 from __future__ import annotations
 

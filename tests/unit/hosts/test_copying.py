@@ -1,4 +1,7 @@
-"""Shardlift copies documents itself where the engine cannot. Each request stays below the limit of the engine."""
+"""Tests that client-side reindexing keeps each bulk request below the engine's size limit.
+
+Shardlift copies the documents itself if the engine cannot.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +16,7 @@ DOCUMENTS = {"a": "short", "b": LONG, "c": LONG, "d": LONG, "e": LONG, "f": "sho
 
 
 class Engine:
-    """Has one page of documents, and notes what it is asked to create."""
+    """A fake transport that returns one page of documents and records bulk requests."""
 
     def __init__(self) -> None:
         self.requests: list[str] = []

@@ -1,4 +1,4 @@
-"""The settings of nodes that Shardlift created, on their way to another release or engine."""
+"""Tests for translating the settings of Shardlift-created nodes to a different release or engine."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def test_the_way_from_six_to_eight_changes_only_what_is_refused() -> None:
 
 
 def test_initial_masters_are_always_removed() -> None:
-    """The node may start with an empty data folder, and would begin a cluster of its own."""
+    """A node that starts with an empty data directory would otherwise bootstrap a new cluster."""
     text = "cluster.initial_master_nodes: [n1]\ncluster.initial_cluster_manager_nodes:\n  - n1\na.b: 1\n"
     changed, notes = created(text, release(OS, "2.19.4"))
     assert changed == "a.b: 1\n"
@@ -123,7 +123,7 @@ def test_settings_that_an_engine_has_forgotten_are_renamed_or_removed_with_a_not
     target, forgotten = release(EngineKind(engine), version), gone(reference)
     for name in forgotten - (gone(before) if before.startswith(engine) else set()):
         if (removed := removed_in(name, target.engine, target.version)) is not None and removed.decide:
-            continue  # test_removed_settings.py has those
+            continue  # covered by test_removed_settings.py
         text, notes = created(f"{name}: true\nnode.name: n1\n", target)
         kept = [line for line in text.splitlines() if line != "node.name: n1"]
         assert len(kept) <= 1, name

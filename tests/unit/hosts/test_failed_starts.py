@@ -1,8 +1,8 @@
-"""A failed start of a unit is explained from what the host has recorded, with the current agent and with earlier ones.
+"""Tests for diagnosing a failed systemd unit start from the host's logs, with current and older agents.
 
-The data is the agent's output on a Debian 12 host with systemd 252 and real engines: OpenSearch 2.19.4 and
-Elasticsearch 8.19.0. The failures happened one after the other, so the journal and the log of each also contain
-earlier ones. `log` is from the agent of 46806acb.
+The data is the agent's output on a Debian 12 host with systemd 252, running OpenSearch 2.19.4 and Elasticsearch 8.19.0.
+The failures were produced in sequence, so each journal and log also contains the earlier failures. `log` comes from the
+agent of 46806acb.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from shardlift.hosts.agent.systemd import HostAgent
 from shardlift.hosts.protocol import Completed
 from tests.support.fake_hosts.agent_shell import agent_shell
 
-PASSWORD = "hunter2secret"  # in the line that opensearch-yaml fails on
+PASSWORD = "hunter2secret"  # appears in the invalid line of the opensearch-yaml case
 CAUSES = {
     "opensearch-jvm-option": "Unrecognized VM option 'UseConcMarkSweepGC'",
     "opensearch-heap": "insufficient memory for the Java Runtime Environment",
@@ -53,7 +53,7 @@ CAUSES = {
     "elasticsearch-tls": "invalid configuration for xpack.security.transport.ssl",
     "elasticsearch-killed": "SIGKILL",  # the launcher's child
 }
-# An earlier agent fails without a valid ExecStart= and User=, and shows too little of the files.
+# An older agent fails without a valid ExecStart= and User=, and returns too little of the log files.
 ONLY_CURRENT_AGENT = {
     "opensearch-exec": "/opt/engine/bin/start: No such file or directory",
     "opensearch-user": "Failed to determine user credentials",
@@ -68,7 +68,7 @@ def load_recordings() -> dict[str, dict[str, str]]:
 
 
 class RecordedHost:
-    """A host whose sudo permits only the installed agent."""
+    """A fake host that replays recorded output and whose sudo rules allow only the installed agent."""
 
     name = "h1"
 

@@ -1,4 +1,4 @@
-"""The list of host programs matches the scripts, and the check blocks on those that a task needs."""
+"""Tests that the list of required host programs matches the scripts, and that missing programs block a task."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from tests.support.fake_hosts.shell_commands import list_programs
 _COREUTILS = """basename cat chcon chgrp chmod chown comm cp cut date dd df dirname du env head id install ln ls md5sum
     mkdir mktemp mv nohup numfmt od paste readlink rm rmdir sha256sum sleep sort stat sync tail tee timeout touch tr
     truncate uname uniq wc"""
-# Without these, the agent reports less, uses an alternative, or takes a package that Shardlift uploads.
+# Without these, the agent reports less, uses an alternative, or installs a package that Shardlift uploads.
 _OPTIONAL = "apt-config dnf hostname journalctl rpmkeys sysctl systemd-analyze"
 _INDIRECT = {"gzip": "--gzip", "setpriv": 'echo "setpriv '}
 

@@ -1,4 +1,4 @@
-"""The helper container's program lists the output of `docker save`, and Shardlift finds what is missing from it."""
+"""Tests for detecting an incomplete `docker save` archive from the helper container's listing of it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The `jvm.options` of people: an upgrade brings the new defaults, and leaves out only what Java refuses."""
+"""Tests for merging a customized `jvm.options` with the new defaults, dropping only options that Java rejects."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def lines(change: Change) -> list[str]:
 
 @pytest.mark.parametrize("old", [OLD, OS_2])
 def test_the_new_release_brings_its_own_defaults(old: str | Release) -> None:
-    """Trap 3: OpenSearch 3 does not start with the file of version 2, which has no agent."""
+    """OpenSearch 3 does not start with version 2's `jvm.options`, which lacks the Java agent (trap 3)."""
     assert "-javaagent:" not in OLD
     change = jvm(OLD, old)
     assert change.content.decode() == NEW
@@ -70,7 +70,7 @@ def test_the_lines_of_people_stay_where_they_were(old: str | Release) -> None:
 )
 @pytest.mark.parametrize("replaces", [True, False])
 def test_the_heap_stays_however_it_is_written(heap: str, replaces: bool) -> None:
-    """-Xms and -Xmx of the new file would win over a percentage."""
+    """The default -Xms and -Xmx options must be dropped, because they would override a percentage."""
     own = OLD.replace("-Xms1g\n-Xmx1g\n", f"{heap}\n" if replaces else "") + ("" if replaces else f"{heap}\n")
     change = jvm(own)
     assert lines(change).count(heap) == 1
@@ -78,7 +78,7 @@ def test_the_heap_stays_however_it_is_written(heap: str, replaces: bool) -> None
 
 
 def test_a_heap_in_another_file_stays_the_only_one() -> None:
-    """People move it to jvm.options.d. There a percentage would lose against -Xmx in this file."""
+    """Operators move the heap size to jvm.options.d, where a percentage would be overridden by a default -Xmx."""
     assert not {"-Xms1g", "-Xmx1g"} & set(lines(jvm(OLD.replace("-Xms1g\n-Xmx1g\n", ""))))
 
 
@@ -99,7 +99,7 @@ def test_comments_in_any_encoding_stay_byte_for_byte() -> None:
     comment = "# Speicher für Köln …\n".encode("cp1252")
     change = translate_jvm_options(OLD.encode() + comment, NEW.encode(), 21, OS_2)
     assert change.content == NEW.encode() + comment
-    assert change.diff.encode()  # people can read it
+    assert change.diff.encode()  # the diff is printable
 
 
 def test_a_file_from_windows_has_no_option_twice() -> None:
@@ -145,7 +145,7 @@ def test_a_changed_option_replaces_that_of_the_new_release(own: str, old: str, n
 def test_only_options_that_the_new_java_refuses_stay_out(
     option: str, java: int, refused: bool, old: str | Release
 ) -> None:
-    """Trap 16."""
+    """Drop a custom option, with a note, only if the target's Java version rejects it (trap 16)."""
     change = jvm(f"{OLD}{option}\n", old, java=java)
     assert (option in lines(change)) != refused
     assert change.notes == ((f"Shardlift omits {option}, which Java {java} rejects",) if refused else ())
@@ -157,7 +157,7 @@ def test_without_the_refused_collector_the_new_default_comes_back() -> None:
 
 
 def test_a_file_kept_from_an_older_release_gets_what_is_new_since() -> None:
-    """A default that is missing because it is younger than the file was not deleted by anyone."""
+    """A default that was introduced after the file was written must not be treated as deleted by the operator."""
     old = "-Xmx4g\n11-:-XX:+UseG1GC\n-XX:HeapDumpPath=data\n"
     merged = lines(jvm(old))
     assert "20-:--add-modules=jdk.incubator.vector" in merged
@@ -165,7 +165,7 @@ def test_a_file_kept_from_an_older_release_gets_what_is_new_since() -> None:
 
 
 def test_an_old_log_of_the_collector_does_not_stop_elasticsearch_9() -> None:
-    """It runs in the folder of its logs, and finds no folder `logs` there."""
+    """Elasticsearch 9 runs in its log directory, where the relative path `logs` does not exist."""
     log = "-Xlog:gc*,gc+age=trace,safepoint:file={}gc.log:utctime,level,pid,tags:filecount=32,filesize=64m\n"
     old = Release(EngineKind.ELASTICSEARCH, Version(8, 19, 0), secured=True)
     own, new = f"{log.format('logs/')}-Dmine=1\n".encode(), log.format("").encode()

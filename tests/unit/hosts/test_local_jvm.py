@@ -1,4 +1,4 @@
-"""Which Java an image gets."""
+"""Tests for selecting the JVM for an image."""
 
 from __future__ import annotations
 
@@ -111,7 +111,7 @@ def test_a_java_in_a_closed_folder_is_copied_once_to_where_the_user_can_reach_it
 def test_engines_never_run_as_root() -> None:
     assert node_user("nobody").uid != 0 or os.geteuid() == 0
     for name in ("root", "no-such-user-here"):
-        if os.geteuid() != 0:  # an ordinary user's nodes run as that user, whatever the setting says
+        if os.geteuid() != 0:  # a non-root user's nodes run as that user, regardless of the setting
             assert node_user(name).uid == os.geteuid()
             continue
         with pytest.raises(UsageError) as caught:

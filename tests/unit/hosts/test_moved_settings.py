@@ -1,4 +1,4 @@
-"""The settings of a cluster whose node moves to another host."""
+"""Tests for rewriting configuration files when a node moves to a different host."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Over SSH, an engine of another package, such as Wazuh's, is restarted, and never gets the vendor's package."""
+"""Tests that the SSH driver restarts a third-party package, such as Wazuh's, but never installs the vendor's."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Root unpacks the files of a node on its new host, with their owners. The engine's user may have made the archive."""
+"""Tests for sanitizing the archive of a node's files before root extracts it, with ownership, on the new host.
+
+The archive is untrusted because the engine's user may have created it.
+"""
 
 from __future__ import annotations
 

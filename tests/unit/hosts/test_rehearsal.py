@@ -1,4 +1,7 @@
-"""What Shardlift asks of a rehearsal, and what it makes of the result. `tests/support/real_hosts/` has real ones."""
+"""Tests for starting rehearsals and interpreting their results.
+
+`tests/long/hosts/test_rehearsal.py` runs real rehearsals.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,7 @@ from shardlift.model import Installed, Rehearsal
 from tests.support.clusters.observations import CLUSTER, HOST, NEW
 from tests.support.fake_hosts.fake_agent import remote
 
-NODE = replace(CLUSTER.nodes[0], image_id="opensearch:2.19.4")  # like any node that Shardlift has adopted
+NODE = replace(CLUSTER.nodes[0], image_id="opensearch:2.19.4")  # as for any adopted node
 TARGET_INSTALLED = replace(HOST, installed=Installed("deb", "opensearch", str(NEW.version), "installed"))
 
 
@@ -30,7 +33,7 @@ async def test_a_copy_starts_with_the_files_that_shardlift_would_write(tmp_path:
 @pytest.mark.parametrize("kind", ["deb", "archive"])
 @pytest.mark.parametrize("changed", [True, False])
 async def test_the_upgrade_writes_exactly_what_was_rehearsed(tmp_path: Path, kind: str, changed: bool) -> None:
-    """Also if the vendor's file is the same in both releases, so that the package manager proposes none."""
+    """Include a vendor file that is the same in both releases, for which the package manager offers no update."""
     own = {"opensearch.yml": b"gateway.expected_nodes: 3\n", "jvm.options": b"-Xmx4g\n-XX:+UseParNewGC\n# f\xfcr uns\n"}
     report = replace(
         HOST,
@@ -68,8 +71,8 @@ async def test_the_upgrade_writes_exactly_what_was_rehearsed(tmp_path: Path, kin
         (b"-Xmx1g\n-Dnew=1\n\n## added by the package\n", 0),
         (b"-Xmx4g\n", 1),
         (b"-Xmx4g\n\n## added by the package\n", 1),
-        (b"-Dnew=1\n-Xmx4g\n", 0),  # it is written already
-        (b"-Dnew=1\n-Xmx5g\n", 0),  # someone has repaired it after a failure
+        (b"-Dnew=1\n-Xmx4g\n", 0),  # already written
+        (b"-Dnew=1\n-Xmx5g\n", 0),  # an operator fixed it after a failure
     ],
 )
 async def test_only_files_that_the_package_manager_has_kept_are_written(
@@ -84,7 +87,7 @@ async def test_only_files_that_the_package_manager_has_kept_are_written(
         finish=[()],
     )
     await nodes.restore(NODE, NEW, key="task-1")
-    # The report of the host refreshes the package index, which can take a minute. The node is down meanwhile.
+    # Inspecting the host refreshes the package index, which can take a minute while the node is down.
     assert (agent.count("write"), agent.count("inspect")) == (writes, 0)
 
 
@@ -116,7 +119,7 @@ BOTH = "bad mapping; 2.19.4 does not start with a copy of the metadata either: b
 async def test_further_starts_show_what_is_to_blame(
     tmp_path: Path, starts: dict[str, Rehearsal], expected: Rehearsal
 ) -> None:
-    """A copy of the metadata that no version reads only warns, and never hides a fault of the host."""
+    """Copied metadata that neither version can read causes only a warning, and never hides a host problem."""
     agent, nodes = remote(tmp_path, inspect=[HOST], read=[b"node.name: h1\n"], rehearse=list(starts.values()))
     assert (await nodes.inspect([NODE], NEW))[NODE.name].rehearsal == expected
     assert list(starts) == [
@@ -127,6 +130,7 @@ async def test_further_starts_show_what_is_to_blame(
 
 
 async def test_each_node_rehearses_so_that_those_with_the_metadata_do(tmp_path: Path) -> None:
+    """Rehearsing on every node ensures that the nodes that hold the cluster metadata are included."""
     _, nodes = remote(tmp_path, inspect=[HOST], read=[b"node.name: h1\n"], rehearse=[GOOD])
     reports = await nodes.inspect([replace(node, image_id=NODE.image_id) for node in CLUSTER.nodes], NEW)
     assert {name: report.rehearsal for name, report in reports.items()} == {node.name: GOOD for node in CLUSTER.nodes}
@@ -142,7 +146,7 @@ async def test_a_node_on_the_target_needs_no_rehearsal(tmp_path: Path) -> None:
 async def test_both_versions_are_rehearsed_if_the_target_is_installed_but_not_running(
     tmp_path: Path, old: Rehearsal, *, restorable: bool
 ) -> None:
-    """A start with the installed version must not excuse the target's failure, because it is the same version."""
+    """The installed version is the target itself, so it cannot be the baseline for the target's failure."""
     agent, nodes = remote(tmp_path, inspect=[TARGET_INSTALLED], read=[b"node.name: h1\n"], rehearse=[old, BAD, EMPTY])
     report = (await nodes.inspect([NODE], NEW))[NODE.name]
     assert [words[3] for words in agent.asked if words[0] == "rehearse"] == ["2.19.4", *[str(NEW.version)] * 2]

@@ -1,4 +1,4 @@
-"""What the check foresees on spare hosts, and what the task asks there before any node stops."""
+"""Tests for the checks on spare hosts, both during planning and in the task before any node stops."""
 
 from __future__ import annotations
 
@@ -129,12 +129,12 @@ async def test_a_zone_that_is_not_in_the_file_cannot_change(tmp_path: Path) -> N
     [
         (("h1", "10.0.0.1"), ("h4", "10.0.0.4"), None),
         (("h1", None, "h1"), ("h4", None, "h4"), None),
-        (("h1", None, "other"), None, None),  # so nobody checks names
+        (("h1", None, "other"), None, None),  # implies that host names are not verified
         (("h1", "10.0.0.1"), None, "block: /node.pem is valid for 10.0.0.1, but not for 10.0.0.4"),
         (("h1", None, "h1"), None, "block: /node.pem is valid for h1, but not for h4"),
         (("h1", "10.0.0.1", "h1"), ("h4", None, "h4"), "warn: /node.pem is valid for h4, but not for 10.0.0.4"),
         (("h1", "10.0.0.1"), ("new", "10.0.0.4"), "block: the subject CN=new of /node.pem is not in nodes_dn"),
-        (("own", "10.0.0.1"), ("new", "10.0.0.4"), None),  # so they know their nodes in another way
+        (("own", "10.0.0.1"), ("new", "10.0.0.4"), None),  # implies that nodes are recognized by other means
     ],
 )
 async def test_the_other_nodes_must_accept_the_certificate(tmp_path: Path, old, new, says: str | None) -> None:
@@ -165,7 +165,7 @@ async def test_shardlift_itself_must_accept_it(tmp_path: Path, access: Access, s
 
 
 def packed(content: bytes, kind: str = "plugins") -> dict[str, object]:
-    """Return the answers of a host with one piece."""
+    """Return the agent responses of a host that has one archive to transfer."""
     made, file = io.BytesIO(), tarfile.TarInfo("./icu.jar")
     with tarfile.open(fileobj=made, mode="w") as archive:
         file.size = len(content)

@@ -1,4 +1,4 @@
-"""asyncssh gets from each SSH configuration what OpenSSH reads there."""
+"""Tests that asyncssh gets the same values from an SSH config file as OpenSSH does."""
 
 from __future__ import annotations
 

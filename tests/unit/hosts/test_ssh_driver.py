@@ -1,4 +1,4 @@
-"""Nodes on other hosts, with a fake of the host agent: lost connections, and work that fails there."""
+"""Tests for the SSH driver's handling of lost connections and failed operations, using a fake host agent."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.support.fake_hosts.fake_agent import FakeAgent, remote
 
 VIRTUAL_TIME = True
 
-NODE = replace(CLUSTER.nodes[0], image_id="opensearch:2.19.4")  # like any node that Shardlift has adopted
+NODE = replace(CLUSTER.nodes[0], image_id="opensearch:2.19.4")  # as for any adopted node
 RUNS, STOPPED = UnitProcess(UnitState.RUNNING, 42, 1.5, "success"), UnitProcess(UnitState.STOPPED, 0, None, "success")
 FAILED = UnitProcess(UnitState.FAILED, 0, None, "exit-code")
 KEY = "task-1"
@@ -40,7 +40,7 @@ async def test_an_engine_that_ignores_the_stop_is_killed(tmp_path: Path) -> None
 
 
 async def test_nothing_starts_an_engine_again_that_had_ended_before(tmp_path: Path) -> None:
-    """The agent takes care of it, if it is asked to stop the engine."""
+    """The agent's stop command also prevents the engine from being started again."""
     agent, nodes = remote(tmp_path, process=[STOPPED])
     assert (await nodes.stop(NODE, timeout_s=20)).already
     assert agent.count("stop") == 1
@@ -57,12 +57,12 @@ async def test_a_unit_that_fails_at_once_is_an_error_with_the_cause_from_its_log
 
 
 async def test_a_unit_without_a_process_may_be_about_to_start_one(tmp_path: Path) -> None:
-    """systemd reports no process during ExecStartPre=, and before it restarts an engine that has ended."""
+    """systemd reports no process during ExecStartPre=, or while it waits to restart an engine that has exited."""
     prepares = UnitProcess(UnitState.STARTING, 0, None, "success")
     agent, nodes = remote(tmp_path, process=[prepares, prepares, STOPPED])
     assert not (await nodes.stop(NODE, timeout_s=20)).already
     assert agent.count("stop") == 1
-    agent, nodes = remote(tmp_path, process=[STOPPED, *[prepares] * 1500, RUNS])  # it takes five minutes
+    agent, nodes = remote(tmp_path, process=[STOPPED, *[prepares] * 1500, RUNS])  # takes five minutes
     assert await nodes.start(NODE) == ProcessSeen(42, 1.5)
     restarts = UnitProcess(UnitState.STARTING, 0, None, "exit-code")
     _, nodes = remote(tmp_path, process=[STOPPED, restarts], log=[()])

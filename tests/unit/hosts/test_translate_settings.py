@@ -1,4 +1,4 @@
-"""Configuration files of people: an upgrade changes only what the target refuses."""
+"""Tests that an upgrade changes only the settings that the target rejects in an operator's configuration file."""
 
 from __future__ import annotations
 
@@ -135,7 +135,7 @@ def test_tabs_after_a_value_stay(value: str) -> None:
 
 
 def test_a_file_in_another_encoding_is_an_error_with_its_line() -> None:
-    """The engine refuses it, too."""
+    """The engine also rejects a configuration file that is not UTF-8."""
     with pytest.raises(DriverError, match=r"line 2 of opensearch\.yml is not UTF-8"):
         translate_settings("a: 1\n# für uns\n".encode("latin-1"), OS_2, OS_3)
 
@@ -150,7 +150,7 @@ GONE = gone("opensearch:3.4.0") - gone("opensearch:2.19.6")
 
 @pytest.mark.parametrize("name", sorted(GONE))
 def test_no_setting_that_opensearch_3_has_forgotten_remains(name: str) -> None:
-    """Trap 4, for each setting, in both forms."""
+    """Check every removed setting in both flat and nested YAML form (trap 4)."""
     section, _, key = name.rpartition(".")
     for text in (f"a: 1\n{name}: 7\n", f"a: 1\n{section}:\n  {key}: 7\n"):
         change = for_os_3(text)
@@ -190,7 +190,7 @@ def test_a_file_that_shardlift_would_damage_is_an_error_with_a_remedy(text: str,
     ("text", "message"),
     [
         ("node.master: ${MASTER}\n", r"cannot translate its value '\$\{MASTER\}'"),
-        ("node.master: y\n", "cannot translate its value 'y'"),  # for the engines, this is text
+        ("node.master: y\n", "cannot translate its value 'y'"),  # the engines parse this as a string
         ("network.tcp.connect_timeout: 1s\ntransport.tcp.connect_timeout: 2s\n", "into transport.connect_timeout"),
     ],
 )
@@ -205,7 +205,7 @@ def test_shardlift_does_not_make_an_opensearch_yml_from_an_elasticsearch_yml() -
 
 
 def test_elasticsearch_8_needs_a_choice_about_security() -> None:
-    """Trap 14: without the setting, version 8 switches security on, and then requires TLS."""
+    """Elasticsearch 8 enables security by default, and then requires TLS (trap 14)."""
     with pytest.raises(DriverError, match=r"does not set xpack\.security\.enabled") as caught:
         translate_settings(b"cluster.name: books\n", ES_7, ES_8)
     assert "`xpack.security.enabled: false`" in str(caught.value.remedy)

@@ -1,4 +1,4 @@
-"""Downloads trust the same authorities as all other connections, and wait for a busy server."""
+"""Tests that downloads trust the same CAs as other connections and retry if the server is busy."""
 
 from __future__ import annotations
 

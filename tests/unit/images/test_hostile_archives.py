@@ -1,4 +1,4 @@
-"""Archives and descriptions of images that attack the person who adds them."""
+"""Tests for rejecting malicious image archives and image descriptors."""
 
 from __future__ import annotations
 
@@ -23,11 +23,11 @@ from tests.support.fake_hosts.driver_fakes import make_archive, make_image
 _CORE = "e/lib/opensearch-core-2.19.4.jar"
 _MIB = 1024**2
 _BOMB_BYTES = 96 * _MIB
-_MEMORY_MAX_BYTES = 66 * _MIB  # a listing of at most 32 MiB exists twice while it is read
+_MEMORY_MAX_BYTES = 66 * _MIB  # a listing of up to 32 MiB is in memory twice while it is read
 
 
 def _large_link(path: Path) -> None:
-    """A symbolic link in a zip, whose target has 96 MiB."""
+    """Write a zip archive with a symlink whose target is 96 MiB long."""
     link = zipfile.ZipInfo("e/link")
     link.external_attr = 0o120777 << 16
     link.compress_type = zipfile.ZIP_DEFLATED
@@ -37,7 +37,7 @@ def _large_link(path: Path) -> None:
 
 
 def _link_that_lies(path: Path) -> None:
-    """The same, but the archive says that the target has 10 bytes."""
+    """Write a zip archive with a 96 MiB symlink target whose declared size is 10 bytes."""
     _large_link(path)
     content = bytearray(path.read_bytes())
     at = content.rindex(b"PK\x01\x02")
@@ -46,7 +46,7 @@ def _link_that_lies(path: Path) -> None:
 
 
 def _long_name(path: Path) -> None:
-    """A tar whose first member has a name of 96 MiB."""
+    """Write a tar archive whose first member has a 96 MiB name."""
     name = tarfile.TarInfo("././@LongLink")
     name.type, name.size = tarfile.GNUTYPE_LONGNAME, _BOMB_BYTES
     with gzip.open(path, "wb", compresslevel=1) as out:
@@ -94,7 +94,7 @@ def test_an_encrypted_archive_is_named(
 
 
 def test_a_tar_with_endless_headers_is_refused(tmp_path: Path) -> None:
-    """For each long name after another long name, tarfile calls itself."""
+    """The tarfile module recurses once for each consecutive long-name header."""
     name = tarfile.TarInfo("././@LongLink")
     name.type, name.size = tarfile.GNUTYPE_LONGNAME, 1
     (tmp_path / "a").write_bytes((name.tobuf(tarfile.GNU_FORMAT) + b"x".ljust(512, b"\0")) * 5000)
@@ -135,7 +135,7 @@ def test_coordinates_cannot_lead_elsewhere(tmp_path: Path, part: str) -> None:
 
 
 def test_a_member_cannot_grow_beyond_what_the_archive_says(tmp_path: Path) -> None:
-    """Free space is checked by the sizes in the list of members, so these must be the truth."""
+    """The free space check relies on the declared member sizes, so they must be enforced."""
     file = tmp_path / "a.zip"
     with zipfile.ZipFile(file, "w", zipfile.ZIP_DEFLATED) as out:
         out.writestr(_CORE, "")

@@ -1,4 +1,4 @@
-"""People describe images in their own spelling, and a damaged entry of a home hides no other image."""
+"""Tests for parsing user-written image descriptors, and for tolerating corrupt entries in the image catalog."""
 
 from __future__ import annotations
 
@@ -129,7 +129,7 @@ def test_surrogates_that_an_earlier_release_wrote_hide_no_image(tmp_path: Path, 
     directory, file = tmp_path / "images", tmp_path / "mine.toml"
     file.write_text(USUAL)
     first, added = Catalogue(directory).add(file), directory / "added.toml"
-    added.write_text(added.read_text().replace('"ours"', json.dumps(written)))  # as 1f3a1b29 wrote values
+    added.write_text(added.read_text().replace('"ours"', json.dumps(written)))  # the format that 1f3a1b29 wrote
     assert Catalogue(directory).find(first.id).description == read
     second = Catalogue(directory).add(make_archive(tmp_path / "opensearch-2.19.4.zip", "2.19.4"))
     assert (Catalogue(directory).find(first.id).description, Catalogue(directory).find(second.id)) == (read, second)

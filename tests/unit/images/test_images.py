@@ -1,4 +1,4 @@
-"""The catalogue lists images. Shardlift fetches, verifies and unpacks their archives."""
+"""Tests for the image catalog, and for downloading, verifying and unpacking image archives."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def at_url(image: Image, url: str) -> Image:
     return replace(image, path=None, url=url)
 
 
-# ---- catalogue -------------------------------------------------------------------------------------------------------
+# ---- Catalog ----
 
 
 def test_the_shipped_catalogue_is_complete(tmp_path: Path) -> None:
@@ -67,7 +67,7 @@ def test_the_shipped_catalogue_is_complete(tmp_path: Path) -> None:
     [
         ("2.19.4 1.3.20 3.4.0", ""),
         ("2.19.5 2.19.10 3.4.1", "3.4.1 2.19.10"),
-        ("2.18.9 1.2.4", ""),  # of no use beside 2.19 and 1.3
+        ("2.18.9 1.2.4", ""),  # superseded by 2.19 and 1.3
         ("3.10.0 3.5.2 4.0.0", "4.0.0 3.10.0 3.5.2"),
         ("0.9.0", ""),
     ],
@@ -116,7 +116,7 @@ def test_an_added_archive_is_read_and_kept(tmp_path: Path, archive: Path) -> Non
     assert (added.java_min, added.java_max) == (11, 21)
     again = Catalogue(tmp_path / "images")
     assert again.find(added.id) == added
-    assert again.find("opensearch:2.19.4") == added  # an added image comes first
+    assert again.find("opensearch:2.19.4") == added  # an added image takes precedence
     assert again.add(archive) == added
     assert len(again.all()) == SHIPPED + 1
 
@@ -194,7 +194,7 @@ def test_a_file_that_is_no_archive_is_refused(tmp_path: Path, content: bytes) ->
         Catalogue(tmp_path / "images").add(tmp_path / "missing.zip")
 
 
-# ---- pulling ---------------------------------------------------------------------------------------------------------
+# ---- Pulling ----
 
 
 def test_a_pull_is_verified_reported_and_done_once(tmp_path: Path, archive: Path, served: FileServer) -> None:
@@ -231,7 +231,7 @@ def test_a_wrong_digest_is_named_and_removed(tmp_path: Path, archive: Path, serv
 
 
 def test_the_error_for_an_unreachable_source_has_a_remedy(tmp_path: Path, archive: Path, served: FileServer) -> None:
-    with socket.socket() as silent:  # it refuses connections, because it does not listen
+    with socket.socket() as silent:  # bound but not listening, so it refuses connections
         silent.bind(("127.0.0.1", 0))
         for url in (f"http://127.0.0.1:{silent.getsockname()[1]}/x.zip", f"{served.url}/missing.zip"):
             with pytest.raises(DriverError, match="cannot download") as caught:
@@ -276,7 +276,7 @@ def test_a_full_disk_is_an_error_before_the_download(tmp_path: Path, archive: Pa
         ImageStore(tmp_path / "images").pull(image)
 
 
-# ---- unpacking -------------------------------------------------------------------------------------------------------
+# ---- Unpacking ----
 
 
 def test_an_engine_folder_is_complete_readable_and_marked(tmp_path: Path, archive: Path) -> None:

@@ -1,4 +1,4 @@
-"""Load balancers: a HAProxy with its runtime API, an HTTP server, and what people say about them."""
+"""Tests for traffic hooks: the HAProxy runtime API, HTTP hooks, and validation of hook settings."""
 
 from __future__ import annotations
 
@@ -34,7 +34,10 @@ HEAD = (
 
 @dataclass
 class FakeHaproxy:
-    """By `backend/server`: (address, port, operational state, administrative state, sessions). As 2.6 answers."""
+    """A fake of the HAProxy 2.6 runtime API.
+
+    `servers` maps `backend/server` to [address, port, operational state, administrative state, sessions].
+    """
 
     servers: dict[str, list] = field(default_factory=dict)
     commands: list[str] = field(default_factory=list)
@@ -70,7 +73,7 @@ class FakeHaproxy:
         if self.denied:
             return "Permission denied\n\n"
         server = self.servers[words[2]]
-        server[3] = server[3] & ~0x09 | {"drain": 8, "ready": 0}[words[4]]  # only the two flags of an operator change
+        server[3] = server[3] & ~0x09 | {"drain": 8, "ready": 0}[words[4]]  # only the two operator-set flags change
         server[2] = 2 if self.checks else 0
         return "\n"
 
@@ -151,7 +154,7 @@ async def test_the_error_says_if_haproxy_refuses_hangs_or_does_not_run(fast_home
             await load_balancer.pools(NODE)
     with pytest.raises(HookError, match="cannot connect to"):
         await Haproxy(str(fast_home / "none.sock"), ("nodes",), 1).pools(NODE)
-    with socket.socket() as silent:  # it refuses connections, because it does not listen
+    with socket.socket() as silent:  # bound but not listening, so it refuses connections
         silent.bind(("127.0.0.1", 0))
         with pytest.raises(HookError, match="cannot connect to"):
             await Haproxy(f"127.0.0.1:{silent.getsockname()[1]}", ("nodes",), 1).pools(NODE)
@@ -234,7 +237,7 @@ def test_no_output_has_the_secrets() -> None:
 SECRET_HOOK = TrafficHook(HookKind.HTTP, url="http://lb/hush", headers=(("A", "hush"),))
 
 
-# what people give
+# Validation of user input
 
 
 @pytest.mark.parametrize(

@@ -1,7 +1,7 @@
-"""Long, repetitive text costs a parser or a request no more than its length explains, and crashes neither.
+"""Tests that parsers and API requests handle long, repetitive text in linear time without crashing.
 
-The tests find the parsers in `model/values`, and the fields of requests in the OpenAPI document. They count the calls
-that Python makes. test_cost_of_patterns.py counts the steps inside regular expressions.
+The tests discover the parsers in `model/values` and the request fields in the OpenAPI document, and count Python
+function calls. test_cost_of_patterns.py counts the steps inside regular expressions.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ PARTS = (
 BEGINS = ("", "", "1", "a", "https://a/", "opensearch:", "22-4 ", "~")
 ENDS = ("", "", "x", "p", "%", " 22-4")
 CALLS_PER_CHARACTER = 6
-# Values with which a request comes far enough for its other fields to be read.
+# Valid values that let a request get far enough for its other fields to be parsed.
 USUAL = {"image": NEW, "source": "az-a", "target": "az-c", "node": "books-ess-esn-1-1", "name": "name", "driver": "sim"}
 HEADERS = {
     "Authorization": "SDK-HMAC-SHA256 Access=a, SignedHeaders=",
@@ -82,7 +82,7 @@ def test_a_parser_reads_or_refuses_long_text_in_few_steps(name: str) -> None:
     needed = [one for one in inspect.signature(parser).parameters.values() if one.default is one.empty]
     others = [[NEW] * 20 if "Sequence" in one.annotation else "a" for one in needed[1:]]
     with suppress(WrongValueError):
-        zone("nowhere")  # it reads the names of all zones, once in a process
+        zone("nowhere")  # warm up: the time zone names are loaded once per process
     for text in (*texts(name, 200, 60), *texts(name, 300, 20), *texts(name, 5000, len(PARTS))):
         with counted() as calls, suppress(WrongValueError):
             parser(text, *others)
@@ -90,7 +90,7 @@ def test_a_parser_reads_or_refuses_long_text_in_few_steps(name: str) -> None:
 
 
 def bodies(schema: dict[str, Any], text: str, document: dict[str, Any]) -> Iterator[Any]:
-    """Yield a value for each field of the schema: that field has the text, and the others are usual or missing."""
+    """Yield one body per schema field, with `text` in that field and the other fields valid or omitted."""
     if "$ref" in schema:
         schema = document["components"]["schemas"][schema["$ref"].rpartition("/")[2]]
     if "anyOf" in schema:
@@ -106,16 +106,19 @@ def bodies(schema: dict[str, Any], text: str, document: dict[str, Any]) -> Itera
 
 
 def requests(document: dict[str, Any], ids: dict[str, str]) -> Iterator[tuple[str, str, dict[str, str], str, str]]:
-    """Yield method, URL, headers, body and the long text in one of them. `ids`: values of the parameters of paths."""
+    """Yield (method, URL, headers, body, text) tuples, where `text` is the long input that the request contains.
+
+    `ids` maps path parameters to their values.
+    """
     for path, methods in document["paths"].items():
-        # A stream does not end, and the other spellings of a restart share their code.
+        # Skip event streams, which never end, and the restart aliases, which share one implementation.
         for method, call in () if path.endswith("/events") or "rolling" in path else methods.items():
             url = BASE + path.format_map(ids)
             schema = call.get("requestBody", {}).get("content", {}).get("application/json", {}).get("schema")
             for text in texts(path, 20_000, 1) if schema else ():
                 yield from ((method, url, {}, json.dumps(body), text) for body in bodies(schema, text, document))
             for one in call.get("parameters", ()) if method == "get" else ():
-                text = quote(next(texts(path + one["name"], 600, 1)), safe="")  # a URL has at most 2 KiB
+                text = quote(next(texts(path + one["name"], 600, 1)), safe="")  # URLs are limited to 2 KiB
                 if one["in"] == "query":
                     yield method, f"{url}?{one['name']}={text}", {}, "", text
                 elif path.endswith(f"{{{one['name']}}}"):
@@ -130,7 +133,11 @@ def requests(document: dict[str, Any], ids: dict[str, str]) -> Iterator[tuple[st
 
 @pytest.mark.asyncio(loop_scope="session")
 async def test_a_request_reads_or_refuses_long_text_in_few_steps(api: ApiClient) -> None:
-    """The cluster is busy, so no request begins work. Nobody has the rights of the owner, so none names a host."""
+    """Send long text in every request field, without side effects.
+
+    The cluster is busy, so no request starts a task. The token lacks owner permissions, so no request can specify a
+    host.
+    """
     world, tried, costly = await make_world(api), [], []
     task = await world.upgrade()
     known = {"project_id": world.mine.project_id, "task_id": task.id, "action_id": task.id, "inst_type": "all"}
@@ -138,7 +145,7 @@ async def test_a_request_reads_or_refuses_long_text_in_few_steps(api: ApiClient)
     for method, url, headers, body, text in requests(openapi_document(api.app), ids):
         asked = (method, url, {"X-Auth-Token": world.mine.token, **headers}, body.encode())
         tried.append(f"{method} {url} {[*headers]} {body}".replace(json.dumps(text), "TEXT").replace(text, "TEXT"))
-        for _ in range(2):  # the first request of a kind loads code
+        for _ in range(2):  # the first request of each kind imports modules
             with counted() as calls:
                 answer = await api.send(*asked)
             if answer.status_code < 500 and calls[0] <= 30_000 + CALLS_PER_CHARACTER * len(text):

@@ -1,4 +1,4 @@
-"""Which URLs and fingerprints people may type, and what Shardlift reads."""
+"""Tests for parsing URLs, socket addresses and certificate fingerprints from user input."""
 
 from __future__ import annotations
 

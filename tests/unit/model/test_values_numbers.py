@@ -1,4 +1,4 @@
-"""Which numbers, percentages, sizes and time spans people may type, and what Shardlift reads."""
+"""Tests for parsing numbers, percentages, sizes and durations from user input."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from shardlift.model.values.numbers import duration, number, percent, rate, size
         (percent, "85 percent", 85),
         (percent, "0.85%", 0.85),
         (percent, 0, 0),
-        (percent, 0.001, 0.001),  # no node meets it in either meaning
+        (percent, 0.001, 0.001),  # no node meets this limit, whether it is a fraction or a percentage
         (percent, 1, 1),
         (duration, "900", 900),
         (duration, "15m", 900),

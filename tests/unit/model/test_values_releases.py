@@ -1,4 +1,4 @@
-"""How people may write a release, and what Shardlift suggests for an unknown one."""
+"""Tests for parsing release names from user input, and for the suggestions for unknown releases."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Which days, times and zones people may type, and what Shardlift reads."""
+"""Tests for parsing the days, times and time zones of maintenance windows from user input."""
 
 from __future__ import annotations
 

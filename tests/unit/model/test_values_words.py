@@ -1,4 +1,4 @@
-"""Which lists, choices and paths people may type, and what Shardlift reads."""
+"""Tests for parsing lists, choices and paths from user input."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from shardlift.model.values.paths import expanded
         (" a, b ,, ", ("a", "b")),
         ('"a", \u201cb\u201d', ("a", "b")),
         (["a", " b, c"], ("a", "b", "c")),
-        ("a;b", ("a;b",)),  # names of indices may have a semicolon
+        ("a;b", ("a;b",)),  # index names can contain a semicolon
         ("", ()),
     ],
 )

@@ -1,6 +1,6 @@
-"""No regular expression of the product needs more steps than the length of its text explains.
+"""Tests that every regular expression in the product runs in linear time.
 
-Python holds its global lock while it matches, so one slow pattern stops the whole server, and its leases run out.
+Python holds the GIL while it matches, so one slow pattern stalls the whole server and lets its leases expire.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from tests.support.regex_steps import Matcher
 SOURCE = Path(shardlift.__file__).parent
 TRIALS = Path(trials.__file__).parent
 METHODS = {"match", "fullmatch", "search", "sub", "subn", "split", "findall", "finditer"}
-# Files with a pattern that is slow or made of variables, and why no request and no user of a cluster can exploit it.
+# Files with a slow or dynamically built pattern, and why neither a request nor a cluster user can exploit it.
 EXEMPT = {
     "hosts/compose/image_edits.py": "literal versions and names, searched in the operator's own Compose files",
     "hosts/configuration/moved_settings.py": "a choice of the literal names of hosts",
@@ -35,7 +35,7 @@ EXEMPT = {
 
 
 def patterns(file: Path) -> Iterator[tuple[int, re.Pattern[Any] | None, str]]:
-    """Yield line, pattern and method of each use. The pattern is None if the code builds it from variables."""
+    """Yield (line, pattern, method) for each regex use in the file. The pattern is None if it is built dynamically."""
     nodes = list(ast.walk(ast.parse(file.read_text("utf-8"))))
     calls = [(one, one.func) for one in nodes if isinstance(one, ast.Call) and isinstance(one.func, ast.Attribute)]
     names = {one.value: ast.unparse(one.targets[0]) for one in nodes if isinstance(one, ast.Assign)}
@@ -68,9 +68,10 @@ def costly(file: Path) -> list[str]:
 
 
 def test_each_pattern_needs_steps_in_proportion_to_its_text() -> None:
-    """To repair a pattern, limit its repeats, or let it begin only where a run begins: `(?<!\\s)\\s+x`.
+    r"""Fail on any regular expression that needs more than a linear number of steps.
 
-    A pattern that the code makes of variables needs a line in EXEMPT.
+    To fix a pattern, bound its repetitions, or let it match only at the start of a run: `(?<!\s)\s+x`. A dynamically
+    built pattern needs an entry in `EXEMPT`.
     """
     sources = sorted((*SOURCE.rglob("*.py"), *TRIALS.rglob("*.py")))
     files = [one for one in sources if re.search(r"\bre\.", one.read_text("utf-8"))]
@@ -99,7 +100,10 @@ def test_the_count_tells_slow_patterns_from_quick_ones(pattern: str, method: str
 
 
 def test_a_filter_with_many_stars_ends() -> None:
-    """Whoever may create an index chooses its filters. With `.*` for each star, this test would run for years."""
+    """Allocation filters are untrusted input, because anyone who can create an index can set them.
+
+    If each wildcard were translated to `.*`, this test would run for years.
+    """
     node = SimpleNamespace(name="a" * 60 + "[?]")
     for end, hit in (("b", False), ("[?]", True), ("???", False)):
         assert matches(cast("Named", node), "_name", ("*a" * 30 + end,), "include") == hit

@@ -1,4 +1,4 @@
-"""The manual says what the code does."""
+"""Tests that the manual matches the code."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def reference() -> Any:
 
 @pytest.fixture(scope="module")
 def commands(reference: Any) -> dict[str, set[str]]:
-    """Every command with its options."""
+    """Return a mapping from each CLI command to its option names."""
     return {
         words: {"--help"} | {name for one in command.params for name in (*one.opts, *one.secondary_opts)}
         for words, command in reference.leaves().items()
@@ -45,7 +45,7 @@ def commands(reference: Any) -> dict[str, set[str]]:
 
 
 def code_of(text: str) -> Iterator[str]:
-    """Yield each line of the shell blocks, and each piece of code in the prose."""
+    """Yield each line of the shell code blocks and each inline code span."""
     for block in re.findall(r"^```sh\n(.*?)^```", text, re.DOTALL | re.MULTILINE):
         yield from (line.partition("#")[0] for line in block.splitlines())
     prose = re.sub(r"^```.*?^```", "", text, flags=re.DOTALL | re.MULTILINE)
@@ -76,7 +76,7 @@ def test_a_page_names_only_commands_options_and_targets_that_exist(path: Path, c
             assert "-".join(chosen.groups()) in targets, code
         found = re.search(rf"(?:(?:^|sudo |bin/|&& )shardlift (?:--url \S+ )?|^(?=(?:{groups}) ))([a-z][^&|]*)", code)
         words = found[1].split() if found else []
-        if len(words) > 1 or not set(words) <= COMMANDS.keys():  # prose may name a whole group
+        if len(words) > 1 or not set(words) <= COMMANDS.keys():  # prose can mention a command group on its own
             name = next((" ".join(words[:count]) for count in (1, 2) if " ".join(words[:count]) in commands), None)
             assert name is not None, code
             assert {word for word in words if word.startswith("--")} <= commands[name], code
@@ -121,7 +121,7 @@ def test_the_changelog_is_a_page():
 
 
 def test_the_source_names_pages_that_exist():
-    """Messages name them as `shardlift docs PAGE`, because most users have no checkout."""
+    """Messages refer to pages as `shardlift docs PAGE`, because most users have no source checkout."""
     known, found = pages(), set()
     for path in (*(ROOT / "src").rglob("*.*"), *(ROOT / "trials").rglob("*.*")):
         if path.suffix in {".py", ".html", ".sh", ".toml"}:

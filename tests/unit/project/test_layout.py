@@ -1,4 +1,4 @@
-"""Code that tests share is in `tests/support`."""
+"""Tests that shared test code lives in `tests/support`."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""Today's program offers everything that earlier releases did: commands, answers, routes, settings and the fixture.
+"""Tests that the commands, JSON output, routes, settings and pytest fixture of earlier releases still exist.
 
-`tools/describe_program.py COMMIT` writes down what a release offers.
+`tools/describe_program.py COMMIT` records the public interface of a release.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from tests.support.tool_loader import load_tool
 FILES = sorted((Path(__file__).parents[2] / "data" / "offers").glob("*.json"))
 Offer = Mapping[str, Any]
 
-# What differs on purpose, and why. docs/decisions/compatibility.md has the rule.
+# Intentional differences and their reasons. See docs/decisions/compatibility.md for the policy.
 DIFFERENT = {
     "setting boot_timeout_s is 900 by default, not 300": "a node with much data must not fail while it recovers",
     "setting node_user is '' by default, not 'nobody'": "no cluster can read the data of another one",
@@ -31,7 +31,7 @@ DIFFERENT = {
 
 
 class Lasting(Session):
-    """Leaves its home open for the next command."""
+    """A CLI session that keeps its state directory open for the next command."""
 
     def close(self) -> None: ...
 
@@ -44,7 +44,7 @@ def tool() -> Any:
 
 @pytest.fixture(scope="module")
 def today(tool: Any) -> Offer:
-    """Describe today's program. One process answers all commands, because each start takes long."""
+    """Describe the current public interface. All commands share one process, because startup is slow."""
     here: list[Home] = []
 
     def command(words: Sequence[str]) -> int:
@@ -73,7 +73,7 @@ def changed_commands(old: Offer, new: Offer) -> Iterator[str]:
             was = before.get(option, {})
             if about.get("required") and not was.get("required"):
                 yield f"{name}: {option} is required"
-            # Options with a unit are texts, but mean the same number.
+            # An option that accepts a unit has a string default, so compare numerically.
             if option in before and _number(was.get("default")) != _number(about.get("default")):
                 yield f"{name}: {option} is {about.get('default')} by default, not {was.get('default')}"
             if option in before and any(was.get(one, False) != about.get(one, False) for one in ("flag", "many")):
@@ -103,7 +103,7 @@ def changed_settings(old: Offer, new: Offer) -> Iterator[str]:
 
 
 def changed_answers(old: Offer, new: Offer) -> Iterator[str]:
-    """A command that failed may work now."""
+    """Yield changed exit codes and missing JSON fields. A command that used to fail is allowed to succeed."""
     for line, was in old.items():
         now = new[line]
         if now["code"] not in (0, was["code"]):
@@ -148,7 +148,7 @@ def test_nothing_that_a_release_offered_is_gone(today: Offer) -> None:
 
 
 def test_the_record_has_the_answers_of_a_begun_path_and_a_rebuilt_index() -> None:
-    """A command that the script only gets refused guards none of its fields."""
+    """If the recording script only sees a command fail, none of that command's output fields are checked."""
     answers = json.loads(FILES[0].with_name("3e474f9c.json").read_text())["answers"]
     for line, field in {
         "upgrade maps --to opensearch:3.4.0 --yes": "hops[].task_id",
@@ -160,7 +160,7 @@ def test_the_record_has_the_answers_of_a_begun_path_and_a_rebuilt_index() -> Non
 
 
 def test_the_comparison_notices_each_kind_of_loss(today: Offer) -> None:
-    """Compare today's program with one that has lost the first entry of each part."""
+    """Compare the current interface with a copy that lacks the first entry of each section."""
     for part, changed in PARTS.items():
         if part != "answers":
             first, *others = today[part]

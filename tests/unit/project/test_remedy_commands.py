@@ -1,4 +1,4 @@
-"""An error that the API can return lists the commands in its remedy as data."""
+"""Tests that errors returned by the API list the commands in their remedy as structured data."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The tools of `make check` report text and files that break the rules."""
+"""Tests that the `make check` tools report forbidden text and files."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A sandbox gets a small searchable snapshot cache, and settings that a node does not report count as unknown."""
+"""Tests for limiting a sandbox's searchable snapshot cache, and for nodes that do not report their settings."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The list of removed settings agrees with the engines themselves, and the translation and the check follow it."""
+"""Tests that the list of removed settings matches the real engines, and that translation and checks follow it."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from shardlift.releases.removed_settings import all_removed, removed_in
 from tests.support.clusters.observations import HOST, NAMES, NEW, member, rule_input
 from tests.support.removed_settings import ADDS, gone, known, release
 
-# Elasticsearch 8 still reads these, but only to ignore or to refuse them.
+# Elasticsearch 8 still reads these, but only to ignore or reject them.
 STILL_READ = {
     *(f"cluster.routing.allocation.{kind}._tier" for kind in ("exclude", "include", "require")),
     "index.translog.retention.age",
@@ -52,7 +52,7 @@ def findings(old: str, new: str, settings: dict[str, str], **more: object) -> li
 
 @pytest.mark.parametrize("old", ADDS)
 def test_nobody_is_asked_to_remove_what_a_node_has_added_itself(old: str) -> None:
-    """A node that starts with -p, as in each package, also lists its file with the process id."""
+    """A node started with -p, as in every package, also reports its PID file as a setting."""
     added = dict.fromkeys((*ADDS[old], *({"pidfile", "node.pidfile"} & known(old))), "x")
     for new in ADDS:
         if release(new)[0] is release(old)[0] and release(new) > release(old):

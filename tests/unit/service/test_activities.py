@@ -1,4 +1,4 @@
-"""While a request takes minutes, its person sees what each host does."""
+"""Tests for showing the progress on each host during a long-running request."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def gets(node: str, took_s: float, *, ended: bool) -> dict[str, object]:
 
 
 class Slow:
-    """A server that answers after the client has seen each of these answers."""
+    """A fake server that completes a slow request only after the client has polled all the given responses."""
 
     name = "a server"
 

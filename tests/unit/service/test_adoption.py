@@ -1,4 +1,4 @@
-"""Adopting and forgetting clusters, with fake nodes."""
+"""Tests for `cluster adopt` and `cluster forget`, using fake nodes."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def test_cluster_show_does_not_read_the_node_list_per_node(
 
 
 def test_cluster_show_fails_if_no_node_answers(shardlift: Command, start: Callable[..., FakeCluster]) -> None:
-    """Scripts rely on this exit code."""
+    """Scripts rely on exit code 1 to detect an unreachable cluster."""
     cluster = start()
     assert shardlift("cluster", "adopt", "prod", cluster.url)[0] == 0
     for server in cluster.servers.values():
@@ -89,7 +89,7 @@ def test_a_second_adoption_reads_the_cluster_again(shardlift: Command, start: Ca
 
 
 def test_a_known_name_is_refused_for_another_cluster(shardlift: Command, start: Callable[..., FakeCluster]) -> None:
-    """Even their nodes have the same names."""
+    """The two clusters must be told apart even though their nodes have the same names."""
     test, prod = start(), start(uuid="another")
     known = shardlift("cluster", "adopt", "search", test.url, "--json")[1]["cluster"]["cluster_id"]
     assert shardlift("cluster", "adopt", "search-2", start(uuid="a-third").url)[0] == 0
@@ -147,7 +147,7 @@ def test_a_cluster_with_settings_of_ours_gives_up_its_name_after_the_printed_com
 async def test_without_the_stored_id_the_nodes_tell_clusters_apart(
     start: Callable[..., FakeCluster], fast_home: Path
 ) -> None:
-    """Early releases did not store it."""
+    """Early releases did not store the cluster UUID."""
     async with open_home_service(Settings(home=fast_home)) as service:
         project, access = (await service.create_project("p")).project_id, Access((start().url,))
         known = (await service.adopt(project, "search", access)).cluster
@@ -160,7 +160,7 @@ async def test_without_the_stored_id_the_nodes_tell_clusters_apart(
 
 
 def test_several_given_addresses_are_enough(shardlift: Command, start: Callable[..., FakeCluster]) -> None:
-    """Nodes in containers publish addresses that nobody outside can reach."""
+    """Nodes in containers publish addresses that are unreachable from outside."""
     cluster = start()
     given = [f"http://{address}" for address in cluster.addresses.values()]
     cluster.addresses = dict.fromkeys(NAMES, asyncio.run(unused_url()).removeprefix("http://"))
@@ -202,7 +202,7 @@ def test_shardlift_refuses_what_it_cannot_do_on_an_adopted_cluster(
 async def test_a_node_that_a_failed_upgrade_has_left_down_stays_known(
     start: Callable[..., FakeCluster], fast_home: Path
 ) -> None:
-    """The retry needs it."""
+    """Adopting the cluster again must keep the stopped node, because a retry of the task needs it."""
     async with open_home_service(Settings(home=fast_home)) as service:
         project_id = (await service.create_project("p")).project_id
         known = (await service.adopt(project_id, "prod", Access((start().url,)))).cluster
@@ -241,7 +241,7 @@ async def test_nodes_of_an_adopted_cluster_move_to_its_spare_hosts(
             await service.check_move(request)
         with pytest.raises(UsageError, match=f"h8 is in zone zone-b, but {node.name} is in zone-a"):
             await service.check_move(ReplaceRequest(cluster.id, node.name, host="h8", policy=request.policy))
-        cluster = (await service.adopt(project, "prod", access)).cluster  # a new login forgets no host
+        cluster = (await service.adopt(project, "prod", access)).cluster  # adopting again keeps the spare hosts
         assert await service.spare_hosts.remove(cluster, "h8") == {"h9": "zone-c"}
         with pytest.raises(NotFoundError, match="prod has no spare host h8"):
             await service.spare_hosts.remove(cluster, "h8")

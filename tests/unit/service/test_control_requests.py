@@ -1,4 +1,4 @@
-"""Control of tasks from the command line."""
+"""Tests for setting and changing a task's policy from the CLI."""
 
 from __future__ import annotations
 

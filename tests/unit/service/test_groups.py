@@ -1,4 +1,4 @@
-"""Groups on the page and in the native API. No runner works here, unless a test starts one."""
+"""Tests for group upgrades in the web UI and the native API. No task runner is active unless a test starts one."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Long work that goes on after its request was answered."""
+"""Tests for background operations that continue after their request has returned."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.support.api.api_client import ApiClient, open_api
 
 
 async def _begin_endless(api: ApiClient) -> str:
-    """Begin an operation that never ends by itself, and return its id."""
+    """Start an operation that never finishes, and return its ID."""
     began = asyncio.Event()
 
     async def work(_: Progress) -> None:
@@ -51,7 +51,7 @@ async def test_the_log_says_that_the_record_of_an_operation_is_lost(fast_home: P
 
 
 async def test_downloads_leave_threads_to_the_nodes_of_upgrades(fast_home: Path, monkeypatch) -> None:
-    """All work on hosts uses the threads of `asyncio.to_thread`. Their number depends on the machine, at least 5."""
+    """All host operations share the `asyncio.to_thread` pool, which can have as few as 5 threads."""
     release, begun_pulls = threading.Event(), threading.Semaphore(0)
 
     def pull(*_: object) -> None:

@@ -1,4 +1,4 @@
-"""Maintenance windows and gates: how Shardlift reads them, and when they are open."""
+"""Tests for parsing and evaluating maintenance windows and gates."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def at(day: int, hour: int, minute: int = 0) -> datetime:
         ("fri-mon 10:00-11:00", [at(4, 10), at(5, 10), at(6, 10), at(7, 10)], [at(1, 10), at(3, 10)]),
         ("01:00-02:00 +02:00", [at(0, 23), at(3, 23, 59)], [at(0, 1), at(1, 0)]),
         ("daily 01:00-02:00 -03:30", [at(0, 4, 30)], [at(0, 1, 30), at(0, 5, 30)]),
-        # Winter time is an hour ahead of UTC in Berlin, summer time two.
+        # Berlin is UTC+1 in winter and UTC+2 in summer.
         ("mon 01:00-05:00 Europe/Berlin", [at(0, 0), at(0, 3, 59), at(26 * 7, 2, 59)], [at(0, 4), at(26 * 7, 3)]),
         ("wed 00:00-24:00", [at(2, 0), at(2, 23, 59)], [at(1, 23, 59), at(3, 0)]),
         ("wed 09:00-09:00", [at(2, 9), at(3, 8, 59)], [at(2, 8, 59), at(3, 9)]),
@@ -59,7 +59,7 @@ def test_the_nearest_of_several_windows_opens_next() -> None:
 
 
 def test_windows_at_a_change_of_the_clocks() -> None:
-    """In Berlin, 29 March 2026 has no time from 02:00 to 03:00, and 25 October has it twice."""
+    """In Berlin, the hour from 02:00 to 03:00 is skipped on March 29, 2026, and occurs twice on October 25."""
     gone = (Window.parse("sun 02:00-03:00 Europe/Berlin"),)
     assert next_opening(gone, datetime(2026, 3, 28, tzinfo=UTC)) == datetime(2026, 4, 5, tzinfo=UTC)
     over = (Window.parse("sun 01:30-04:00 Europe/Berlin"),)
@@ -175,7 +175,7 @@ def seen(*changes: dict[str, object], names: tuple[str, ...] = (A, B)) -> Observ
     [
         (Gates(search_latency_ms=20), {"search_total": 110, "search_time_ms": 1200}, []),
         (Gates(search_latency_ms=19), {"search_total": 110, "search_time_ms": 1200}, ["gate_search_latency"]),
-        (Gates(search_latency_ms=0), {}, []),  # nobody searched
+        (Gates(search_latency_ms=0), {}, []),  # no searches ran
         (Gates(search_latency_ms=5), {"search_total": 3, "search_time_ms": 9000}, []),  # the node restarted
         (Gates(search_latency_ms=5), {"search_total": None}, ["gate_search_latency"]),
         (Gates(write_latency_ms=1), {"write_total": 51, "write_time_ms": 102}, ["gate_write_latency"]),

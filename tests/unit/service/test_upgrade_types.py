@@ -1,4 +1,4 @@
-"""For each upgrade type, Shardlift lists exactly the images that an upgrade accepts."""
+"""Tests that the images listed for each upgrade type are exactly those that an upgrade accepts."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ TYPES = ("same", "cross", "cross-engine")
 
 
 def newer(image: Image) -> Image:
-    """Return a later image of the same version."""
+    """Return a newer image of the same engine version."""
     release = f"{image.version}_1.1.0_1217"
     return replace(image, id=f"{image.id}-1", display_name=release, priority=image.priority + 1)
 
@@ -33,7 +33,7 @@ def cluster_on(runs: Image) -> Cluster:
 
 
 def accepts(cluster: Cluster, runs: Image, image: Image, upgrade_type: str) -> bool:
-    """Return whether an upgrade begins on a healthy cluster with indices of its own version."""
+    """Return whether the upgrade would start on a healthy cluster whose indices were created by its current version."""
     try:
         require_type(cluster, image, upgrade_type, CATALOGUE)
     except UsageError:

@@ -1,4 +1,4 @@
-"""Faults of simulated clusters can overlap."""
+"""Tests for overlapping injected faults in simulated clusters."""
 
 from __future__ import annotations
 

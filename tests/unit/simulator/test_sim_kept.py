@@ -1,4 +1,4 @@
-"""A simulated cluster survives a stop of all nodes, and returns to kept files as real engines did."""
+"""Tests that a simulated cluster behaves like a real one during a full-cluster restart and a rollback."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ SHAPES = {
 
 
 class Small:
-    """A cluster with three writes in each shard, and the steps of an upgrade with a downtime."""
+    """A simulated cluster with three writes per shard, and helpers to upgrade it with a full-cluster restart."""
 
     def __init__(self, nodes: int = 2, **shape: object) -> None:
         cluster = make_cluster("p", nodes, ("a",), **shape)

@@ -1,4 +1,4 @@
-"""The copies of a simulated node return as fast as those of a real one."""
+"""Tests that the shard copies of a restarted simulated node recover as fast as those of a real node."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ from trials.time import VirtualClock
 
 VIRTUAL_TIME = True
 _ALLOCATION = "cluster.routing.allocation"
-# Measured with three nodes, in place from OpenSearch 2.19.4 to 3.4.0, on two idle cores: copies per node, concurrent
-# recoveries, and the mean seconds of the sub-step "Cluster rejoin" (docs/benchmarks.md).
+# Copies per node, concurrent recoveries, and the mean seconds of the "Cluster rejoin" sub-step. Measured on two idle
+# cores during an in-place upgrade of three nodes from OpenSearch 2.19.4 to 3.4.0 (docs/benchmarks.md).
 _SEEN = [
     (15, 8, 2.4),
     (15, 64, 1.9),
@@ -29,7 +29,7 @@ _SEEN = [
 
 @pytest.mark.parametrize(("copies", "at_once", "real_s"), _SEEN)
 async def test_copies_return_as_fast_as_on_real_nodes(copies: int, at_once: int, real_s: float) -> None:
-    """The difference is at most a quarter. Real runs differ by about as much."""
+    """Allow a 25% difference, which is about the variation between real runs."""
     indices = [IndexSpec(f"index-{at}", 3, 1, 100 * MIB) for at in range(round(copies / 2))]
     world = build_world(make_cluster("p", 3, ("zone-a",)), VirtualClock(), indices=indices)
     world.put_cluster_setting("persistent", f"{_ALLOCATION}.node_concurrent_recoveries", str(at_once))

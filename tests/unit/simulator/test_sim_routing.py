@@ -1,4 +1,4 @@
-"""The simulator's lookup tables always agree with a search through all copies."""
+"""Tests that the simulator's lookup tables always match a full scan of the shard copies."""
 
 from __future__ import annotations
 
@@ -89,7 +89,7 @@ steps = st.lists(
 @settings(max_examples=15)
 @given(steps)
 def test_the_tables_agree_with_a_search_through_all_copies(walk: list[Step]) -> None:
-    """Each look refreshes the tables, so one walk goes without any."""
+    """Checking the lookup tables also refreshes them, so the result is compared with a run that has no checks."""
     quick = run_virtual(_walked(walk, _nothing))
     assert quick == run_virtual(_walked(walk, _as_anew))
     with (
@@ -104,8 +104,8 @@ def _nothing(_world: World) -> None: ...
 
 
 async def _walked(walk: list[Step], look: Callable[[World], None]) -> list[str]:
-    """Return what happened, and where all copies were after each step."""
-    # With small disks, watermarks matter.
+    """Apply the steps, and return the events and the location of every shard copy after each step."""
+    # Use small disks so that the watermarks take effect.
     disk_bytes = 3000 * MIB
     world = build_world(make_cluster("p", 4, ("a", "b")), VirtualClock(), indices=_SPECS, disk_bytes=disk_bytes)
     names, seen = list(world.nodes), []

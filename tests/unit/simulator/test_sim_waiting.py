@@ -1,4 +1,4 @@
-"""Simulated nodes that wait for a master cost no CPU time until something changes."""
+"""Tests that simulated nodes use no CPU time while they wait for a master."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ async def after(world: World, seconds: float) -> None:
 
 
 async def without_masters(data_nodes: int) -> tuple[World, list[SimNode], list[SimNode]]:
-    """Stop all nodes, and start only the data nodes. They find no master."""
+    """Build a cluster in which only the data nodes run. Return it with its master nodes and its data nodes."""
     world = build_world(make_cluster("p", data_nodes, ("a",), masters=("a", "a", "a")), VirtualClock(), indices=())
     masters = [node for node in world.nodes.values() if node.eligible]
     others = [node for node in world.nodes.values() if not node.eligible]
@@ -34,7 +34,7 @@ async def without_masters(data_nodes: int) -> tuple[World, list[SimNode], list[S
 
 
 async def test_a_cluster_that_no_node_can_join_costs_nothing_for_days() -> None:
-    """A world first catches up with all due events. Sixty nodes that asked every second would block a fast emulator."""
+    """The simulator first processes all due events, so 60 nodes polling every second would stall a fast emulator."""
     world, masters, others = await without_masters(60)
     before = world.last_number
     await after(world, 3 * 86_400)

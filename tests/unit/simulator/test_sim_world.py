@@ -1,4 +1,4 @@
-"""The simulated cluster behaves like a real one: deciders, recoveries, elections and losses."""
+"""Tests that the simulator matches real clusters in shard allocation, recovery, elections and data loss."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ async def stable(world: World, timeout_s: float = 3600) -> bool:
 
 
 async def restart(world: World, node: SimNode, version: Version | None = None, *, fresh: bool = False) -> None:
-    """Stop the node, change it, and start it again."""
+    """Restart the node, optionally with a different version or an empty disk."""
     world.stop(node)
     if fresh:
         node.disk, node.node_id = {}, f"{node.node_id}-fresh"
@@ -51,7 +51,7 @@ async def test_two_recoveries_share_the_configured_rate() -> None:
     begun_s = world.clock.elapsed_s()
     world.put_cluster_setting("transient", EXCLUDE, leaving)
     assert await stable(world)
-    # Two primaries of 400 MiB move at 40 MiB per second together.
+    # Two 400 MiB primaries move at a combined 40 MiB per second.
     assert world.clock.elapsed_s() - begun_s == pytest.approx(20, abs=1.5)
     assert [move.total_bytes for move in world.recovered] == [400 * MIB] * 2
 
@@ -120,7 +120,7 @@ def forbid(world: World) -> None:
 
 
 def force_zones(world: World) -> None:
-    """Four copies have four forced zones, and only one zone has nodes."""
+    """Force awareness across four zones for four copies, with nodes in only one zone."""
     world.indices["books"].replicas = 3
     world.copies += [replace(copy, primary=False, node=names(world)[1]) for copy in world.copies[:1]]
     world.index_groups()
@@ -207,7 +207,7 @@ async def test_quorum() -> None:
     [(5, 2, True), (6, 2, True), (5, 3, False), (6, 3, False), (7, 3, True), (3, 1, True), (3, 2, False)],
 )
 async def test_a_majority_of_the_voters_must_stay(nodes: int, leaving: int, *, majority: bool) -> None:
-    """Five of six nodes vote. Two voters may leave at the same moment, and three may not."""
+    """With six nodes, five are voters, so the cluster survives losing two at the same time but not three."""
     world = world_of(IndexSpec("books"), nodes=nodes)
     engine = SimEngine(world)
     gone = [world.nodes[name] for name in names(world)[1 : leaving + 1]]
@@ -342,7 +342,7 @@ async def test_an_old_node_does_not_join_a_newer_cluster() -> None:
 
 
 async def test_a_running_clock_moves_the_cluster() -> None:
-    """Two concurrent readers see the same cluster. A long poll ends with its event."""
+    """Concurrent readers see the same cluster, and a long poll returns as soon as its condition is met."""
     world = world_of(IndexSpec("books", replicas=0, copy_bytes=80 * MIB))
     world.put_cluster_setting("transient", EXCLUDE, world.copies[0].node)
     one, two = SimEngine(world), SimEngine(world)
@@ -367,7 +367,6 @@ async def test_the_invariant_finds_deleted_data_that_was_needed(tmp_path: Path) 
 
 
 async def test_a_lost_call_is_no_answer() -> None:
-    """`answers` never raises."""
 
     class Shut(NoInterceptor):
         async def before(self, call: str, where: str, *, effect: bool) -> None:

@@ -1,4 +1,4 @@
-"""A task that is cancelled in the middle of a write must not keep others from writing."""
+"""Tests that an asyncio task canceled during a database write does not block other writers."""
 
 from __future__ import annotations
 

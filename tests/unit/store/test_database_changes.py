@@ -1,4 +1,4 @@
-"""Concurrent clients wait for changes of the database."""
+"""Tests for concurrent clients that wait for database changes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The journal of a task, the requests of people to it, and upgrade paths, on each database without any upgrade."""
+"""Tests for storing the task journal, operator requests and upgrade paths on each database, without an upgrade."""
 
 from __future__ import annotations
 
@@ -36,14 +36,14 @@ RUNNING, WAITING, SUCCESS, FAILED = StepStatus.RUNNING, StepStatus.WAITING, Step
 
 
 async def begun(lab: Lab) -> tuple[Task, Journal]:
-    """Return a new task, and the journal of the process that works on it."""
+    """Submit a task, claim its cluster lease, and return the task and its journal."""
     task, lease = await lab.submit(), await lab.service.leases.claim(lab.cluster.id)
     assert lease is not None
     return task, Journal(lab.service.store.database, lease)
 
 
 async def reach(journal: Journal, task: Task, node: str, order: int, status: StepStatus) -> None:
-    """Let the sub-steps of the node succeed up to this one, which gets the status."""
+    """Mark the node's sub-steps before `order` as successful, and give sub-step `order` the given status."""
     now = journal.lease.clock.now()
     for at in range(order + 1):
         await journal.begin_step(task.id, node, at, now)
@@ -90,7 +90,10 @@ async def test_a_sub_step_keeps_its_begin_in_a_crash_and_gets_a_new_one_with_a_r
 async def test_a_retry_repeats_the_checks_of_a_running_node_but_not_the_stop(
     lab: Lab, order: int, again: list[int]
 ) -> None:
-    """The failure removed the exclusion, so copies may have returned. Mates in a batch begin anew, too."""
+    """A failure removes the allocation exclusion, so shard copies may have moved back to the node.
+
+    The other nodes in the batch also start over.
+    """
     task, journal = await begun(lab)
     failed, mate, done = task.total
     await reach(journal, task, done, 12, SUCCESS)
@@ -109,7 +112,7 @@ async def test_a_retry_repeats_the_checks_of_a_running_node_but_not_the_stop(
 
 
 async def test_an_old_task_cannot_bring_back_an_old_version(lab: Lab) -> None:
-    """A script may retry every failed task that the list has."""
+    """A script that retries every failed task must not be able to bring back an old version."""
     old, journal = await begun(lab)
     await journal.end_task(old.id, TaskStatus.FAILED, "no", lab.clock.now())
     newer = await lab.submit()
@@ -248,7 +251,7 @@ async def due(lab: Lab) -> frozenset[str]:
 
 
 async def test_a_hop_and_its_task_begin_in_one_transaction(lab: Lab) -> None:
-    """So no hop begins twice, whichever of two processes is first."""
+    """The shared transaction prevents two racing processes from starting the same hop twice."""
     first, journal = await begun(lab)
     at, jobs = lab.clock.now(), JobStore(lab.service.store.database)
     journal = JobJournal(lab.service.store.database, journal.lease)

@@ -1,4 +1,4 @@
-"""At most one process has the cluster lease. Without the lease, it changes nothing."""
+"""Tests that at most one process holds a cluster lease, and that a process without it cannot make changes."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ LEASE_S = 8
 
 
 async def held(lab: Lab) -> tuple[Leases, Lease, Leases, VirtualClock]:
-    """Return a process with the lease of a cluster, another process that wants it, and its clock."""
+    """Return the lease holder, its lease, a competing lease manager, and the competitor's clock."""
     await lab.submit()
     holder, _ = leases_of(lab, "holder")
     lease = await holder.claim(lab.cluster.id)
@@ -30,7 +30,7 @@ async def held(lab: Lab) -> tuple[Leases, Lease, Leases, VirtualClock]:
 
 
 def leases_of(lab: Lab, owner: str) -> tuple[Leases, VirtualClock]:
-    """Return another process with its own wall clock."""
+    """Return a lease manager and its own wall clock, to simulate a separate process."""
     clock = VirtualClock()
     return Leases(lab.service.store.database, clock, owner, LEASE_S), clock
 
@@ -54,7 +54,7 @@ async def test_wall_time_decides_at_first_sight_only_if_all_processes_have_the_s
 
 
 class Hanging(Leases):
-    """The database answers neither its renewals nor its reads."""
+    """A lease manager whose database responds to neither renewals nor reads."""
 
     def _still_ours(self, _lease: Lease) -> bool:
         return False
@@ -106,7 +106,10 @@ async def test_a_released_lease_is_free_at_once(lab: Lab) -> None:
 
 
 async def test_the_runner_does_not_delay_another_wait_for_the_same_lease(lab: Lab) -> None:
-    """In a server, both use the same `Leases`. A cluster that is only created or deleted has no work for the runner."""
+    """The task runner shares one `Leases` instance with the server's other lease waiters.
+
+    A cluster that is only being created or deleted has no work for the runner.
+    """
     assert await leases_of(lab, "dead")[0].claim(lab.cluster.id) is not None
     server, _ = leases_of(lab, "server")
     assert await server.claim(lab.cluster.id) is None
@@ -148,7 +151,10 @@ async def test_cancelled_work_releases_its_lease(lab: Lab) -> None:
 
 @pytest.mark.sqlite
 async def test_a_long_lock_of_the_database_does_not_keep_the_lease(lab: Lab) -> None:
-    """One statement waits for 5 s. After Ctrl-C on a busy machine, the lease stayed until its end."""
+    """Releasing a lease must outlast the 5-second lock timeout of a single statement.
+
+    Otherwise, Ctrl-C on a busy machine would leave the lease held until it expires.
+    """
     leases = lab.service.leases
     lease = await leases.claim(lab.cluster.id)
     assert lease is not None

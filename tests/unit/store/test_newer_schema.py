@@ -1,4 +1,4 @@
-"""A process works on after a newer release of Shardlift has added columns to its database."""
+"""Tests that a running process keeps working after a newer release adds columns to the database."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ pytestmark = pytest.mark.databases
 
 
 async def test_an_older_process_works_with_more_columns(lab: Lab) -> None:
-    """PostgreSQL refuses a prepared statement whose columns have changed. So the same calls run before and after."""
+    """Repeat the same queries after adding columns: PostgreSQL rejects a prepared statement whose columns changed."""
     task = await lab.submit()
     for order in (SubStep.SAFETY_CHECK, SubStep.MASTER_HANDOVER, SubStep.TRAFFIC_REMOVAL):
         await lab.crash_at("journaled", task.plan.nodes[0].name, order)

@@ -1,4 +1,4 @@
-"""Shardlift updates the database of an older version only if nobody else uses it, and keeps a way back."""
+"""Tests that an older database is migrated only if no other process uses it, and that a backup copy is kept."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ _KEPT = ("project", "access_key")
 
 @pytest.fixture
 def old_home(fast_home: Path, shardlift: Shardlift) -> Path:
-    """A home with one project, as the oldest version has left it."""
+    """Return a state directory that has one project and the oldest release's schema."""
     assert shardlift("project", "create", "mine")[0] == 0
     age(fast_home / "shardlift.db", "0007", _KEPT)
     return fast_home
@@ -42,7 +42,7 @@ def _schema(path: Path) -> str:
 
 @contextmanager
 def _older_process(home: Path) -> Iterator[None]:
-    """Each server, and each command that works by itself, keeps the database open."""
+    """Hold the database open, as a server or a standalone command does."""
     with closing(sqlite3.connect(home / "shardlift.db")) as database:
         database.execute("PRAGMA journal_mode=WAL")
         database.execute("SELECT * FROM project").fetchall()
@@ -73,7 +73,7 @@ def test_nothing_changes_while_an_older_process_uses_the_home(shardlift: Shardli
 
 
 def test_a_new_server_starts_beside_an_older_command(old_home: Path) -> None:
-    """Otherwise, a forgotten `task watch` would keep all upgrades waiting."""
+    """A forgotten `task watch` must not keep a new server from starting, which would block all upgrades."""
     with _older_process(old_home):
         update(old_home / "shardlift.db", served=True)
     assert _schema(old_home / "shardlift.db") == schema.newest()
@@ -89,9 +89,9 @@ async def test_many_at_once_update_one_home(old_home: Path) -> None:
 
 
 def test_a_failed_update_changes_nothing(shardlift: Shardlift, old_home: Path) -> None:
-    """A process that is killed in the middle leaves the same."""
+    """A failed migration leaves the same state as a process that is killed while migrating."""
     with closing(sqlite3.connect(old_home / "shardlift.db")) as database:
-        database.execute("CREATE TABLE audit_export (name text)")  # the migration 0014 makes this one
+        database.execute("CREATE TABLE audit_export (name text)")  # conflicts with migration 0014
         before = database.execute("SELECT sql FROM sqlite_master").fetchall()
     assert shardlift("project", "list")[0] == 1
     with closing(sqlite3.connect(old_home / "shardlift.db")) as database:
@@ -113,7 +113,7 @@ def test_a_backup_keeps_the_older_schema(old_home: Path, tmp_path: Path) -> None
 
 
 def test_a_new_master_key_removes_the_copy(shardlift: Shardlift, old_home: Path) -> None:
-    """The old master key opens the secrets in the copy."""
+    """The old master key could still decrypt the secrets in the pre-migration backup."""
     assert shardlift("project", "list")[0] == 0
     assert list(old_home.glob("shardlift.db.before-*"))
     assert shardlift("masterkey", "rotate")[0] == 0

@@ -1,4 +1,4 @@
-"""The queue of a project, and the tasks of an older database."""
+"""Tests for the per-project task queue, and for loading tasks from an older database."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The database has the schema of the code, and readers notice changes."""
+"""Tests for the database schema, the stores, and change notifications."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ async def test_migrations_make_the_schema_of_the_code(fast_home: Path) -> None:
         async with open_database(fast_home / "shardlift.db"):
             url = f"sqlite:///{fast_home}/shardlift.db"
     with create_engine(url).connect() as connection:
-        # Partial indices compare by name only on SQLite, which is enough to see one missing.
+        # On SQLite, partial indexes are compared by name only, which is enough to detect a missing one.
         assert compare_metadata(MigrationContext.configure(connection), metadata) == []
 
 
@@ -70,9 +70,9 @@ async def test_two_clusters_of_a_project_have_different_names(lab: Lab) -> None:
 
 
 async def test_waiting_readers_are_woken_by_a_change(lab: Lab) -> None:
-    """By this process, and by another one, for which we use a second connection pool."""
+    """Changes from any process must wake a reader. A second connection pool simulates another process."""
     task = await lab.submit(Strategy.DRAIN)
-    # 60 virtual seconds would pass at once; a real clock makes the wait real.
+    # Use the real clock, because a timeout in virtual time would expire immediately.
     waiting = asyncio.create_task(lab.service.store.database.wait_change(None, 0))
     mark = await waiting
     waiting = asyncio.create_task(lab.service.store.database.wait_change(mark, 30))
@@ -84,9 +84,9 @@ async def test_waiting_readers_are_woken_by_a_change(lab: Lab) -> None:
 
 @pytest.mark.parametrize("disturbance", ["empty write", "shorter wait"])
 async def test_a_wait_times_out_although_it_is_woken_without_a_change(disturbance: str, tmp_path: Path) -> None:
-    """Otherwise the runner never begins work that is due at a certain time.
+    """The runner relies on the timeout to start work that is scheduled for a specific time.
 
-    Since Python 3.13, a waiter that times out wakes another one.
+    Since Python 3.13, a waiter that times out wakes another waiter.
     """
     async with open_database(tmp_path / "shardlift.db") as database:
         mark = database.mark()
@@ -102,7 +102,10 @@ async def test_a_wait_times_out_although_it_is_woken_without_a_change(disturbanc
 
 
 async def test_a_task_of_an_earlier_version_shows_why_it_waits(lab: Lab) -> None:
-    """Earlier versions stored a text instead of data. test_earlier_calls.py has the texts that name a kind."""
+    """Earlier versions stored the wait reason as plain text instead of structured data.
+
+    test_earlier_calls.py covers the texts that map to a known wait kind.
+    """
     old = "it waits for something that no later release knows"
     task = await lab.submit()
     async with lab.service.store.database.write() as connection:
@@ -112,7 +115,7 @@ async def test_a_task_of_an_earlier_version_shows_why_it_waits(lab: Lab) -> None
 
 
 async def test_a_process_shows_why_a_newer_one_waits(lab: Lab) -> None:
-    """During an update, both releases work side by side. The newer one may know other kinds of waits."""
+    """Two releases run side by side during an update, and the newer one can store unknown wait kinds."""
     task = await lab.submit()
     newer = wait_to_text(Wait(WaitKind.GATES, "the moon")).replace('"gates"', '"moon"')
     async with lab.service.store.database.write() as connection:
@@ -132,7 +135,7 @@ async def test_without_news_from_postgresql_everything_may_have_changed() -> Non
 
 
 class _Pooled:
-    """A connection through a pooler. Its statements run in these sessions of the server, one after the other."""
+    """A fake pooled connection that runs each statement in the next of the given server sessions."""
 
     def __init__(self, *sessions: int) -> None:
         self._sessions = iter(sessions)

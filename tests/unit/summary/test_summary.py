@@ -1,4 +1,4 @@
-"""API, terminal and page give one account of a cluster, and none of it depends on the wording of a message."""
+"""Tests that the API, CLI and web UI share one cluster summary, which does not depend on message wording."""
 
 from __future__ import annotations
 

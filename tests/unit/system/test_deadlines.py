@@ -1,4 +1,4 @@
-"""A timeout needs an observation that began after the deadline, and does not count a suspension."""
+"""Tests that a timeout requires a poll that started after the deadline, and excludes time spent suspended."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ async def test_a_suspension_does_not_expire_a_request_timeout(after_s: float) ->
     suspend(after_s, 300)
     async with active_timeout(10):
         await asyncio.sleep(20)
-        await asyncio.sleep(0.5)  # a response takes several steps to read
+        await asyncio.sleep(0.5)  # reading a response takes several steps
 
 
 @pytest.mark.parametrize("overloaded", [False, True])

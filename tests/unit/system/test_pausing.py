@@ -1,4 +1,4 @@
-"""While its gate is closed, no task of a piece of work runs."""
+"""Tests that no asyncio task behind a gate runs while the gate is closed."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ VIRTUAL_TIME = True
 
 
 class Work:
-    """Runs `body` behind a gate, which closes after half a second."""
+    """Test harness that runs `body` behind a gate that closes after half a second."""
 
     def __init__(self, body: Callable[[Work], Awaitable[object]]) -> None:
         enable_pausing()

@@ -1,4 +1,4 @@
-"""Work on a large cluster keeps nobody waiting."""
+"""Tests that computations on a large cluster do not block the event loop."""
 
 from __future__ import annotations
 

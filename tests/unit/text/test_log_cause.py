@@ -1,6 +1,6 @@
-"""The cause of a failed start is found by the structure of the output, and is safe to print.
+"""Tests for extracting the cause of a failed start from the structure of its output, in a form safe to print.
 
-`tests/unit/hosts/test_failed_starts.py` has the recorded output of real engines.
+`tests/unit/hosts/test_failed_starts.py` uses recorded output from real engines.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ HARMLESS_TRACE = (
 @pytest.mark.parametrize(
     ("output", "cause"),
     [
-        # As Java 21 prints them.
+        # Errors as printed by Java 21.
         (f"Unrecognized option: --foo\n{JVM_GAVE_UP}", "Unrecognized option: --foo"),
         (
             f"\nThe Java thread stack size specified is too small. Specify at least 136k\n{JVM_GAVE_UP}",
@@ -40,7 +40,7 @@ HARMLESS_TRACE = (
             "Error occurred during initialization of boot layer\njava.lang.module.FindException: Module nope not found",
             "java.lang.module.FindException: Module nope not found",
         ),
-        # Around the entry scripts of the vendors' images.
+        # Errors mixed with output from the entrypoint scripts of the vendors' images.
         (
             (
                 "[WARN  tini (7)] Tini is not running as PID 1\nZombie processes will not be re-parented to Tini\n"
@@ -55,7 +55,7 @@ HARMLESS_TRACE = (
             ),
             "Unrecognized option: --foo; OpenSearch exited with code 1",
         ),
-        # Wordings that no list has.
+        # Errors that match no known wording.
         (f"{HARMLESS_ERROR}\n{INFO}\nder Datenträger ist voll", "der Datenträger ist voll"),
         (
             "Enabling a plugin\n./entrypoint: line 3: /data/x: Permission denied",

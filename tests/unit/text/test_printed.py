@@ -1,4 +1,4 @@
-"""What people copy from Shardlift does what it says, whatever names others have chosen."""
+"""Tests that printed commands and requests are safe to copy, even if they contain untrusted names."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ import trials
 from shardlift.text.printed import named, request
 
 _METHOD = r"(?:GET|HEAD|POST|PUT|PATCH|DELETE)"
-# A value in the path or as the body. `GET _tasks: ...` begins an error, which nobody copies.
+# Matches a value in the path or as the body. `GET _tasks: ...` is the start of an error, which nobody copies.
 _REQUEST = re.compile(rf"\b{_METHOD} (?:[^\s:]*\0|\S*[^\s:] \0)")
 _SHELL = re.compile(r"^(?:sudo (?!on )|shardlift |curl |apt-get |dnf )[^:]*\0", re.MULTILINE)
 _SPAN = re.compile(r"`([^`]*)`")
-# These are no commands, or their value is a unit: systemd allows no character there that a shell would read.
+# These are not commands, or their value is a systemd unit name, which cannot contain shell metacharacters.
 _HARMLESS = re.compile(r"\0( @-| @FILE|: true|: false)|(systemctl status|journalctl -u) \0|shardlift \0")
 
 NAMES = [
@@ -48,7 +48,7 @@ def test_quotes_show_where_an_unusual_name_ends() -> None:
 
 
 def test_no_module_builds_requests_and_commands_by_itself() -> None:
-    """`request` and `command` encode and quote names. An f-string does not."""
+    """The `request` and `command` helpers encode and quote names, but an f-string does not."""
     files = sorted(file for package in (shardlift, trials) for file in Path(package.__file__).parent.rglob("*.py"))
     assert [
         f"{file.name}:{node.lineno}: {text}".replace("\0", "{}")
@@ -59,7 +59,7 @@ def test_no_module_builds_requests_and_commands_by_itself() -> None:
 
 
 def _text(node: ast.JoinedStr) -> str:
-    """Return the text with NUL for each value. Constants of a module are ours."""
+    """Return the f-string's text with NUL for each interpolated value, except for trusted module constants."""
     values = (one.value if isinstance(one, ast.FormattedValue) else one for one in node.values)
     return "".join(
         str(one.value)

@@ -1,4 +1,4 @@
-"""Remedies carry their commands as data, from a rule to the API and the web UI."""
+"""Tests that remedies carry their commands as structured data, from a rule to the API and the web UI."""
 
 from __future__ import annotations
 

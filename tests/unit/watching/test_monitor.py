@@ -1,4 +1,4 @@
-"""How fast a cluster answers, from counts that begin anew with each process, and the time series of a task."""
+"""Tests for the cluster monitor: latency from counters that reset on node restart, and a task's time series."""
 
 from __future__ import annotations
 
@@ -27,7 +27,10 @@ NODES = tuple(map(member, NAMES))
 
 
 class Backend:
-    """Its cluster answers with `nodes`, or not at all. It waits for `answers` first."""
+    """A fake backend whose cluster reports `nodes`, or is unreachable if there are none.
+
+    Health requests block while the backend's asyncio event is cleared.
+    """
 
     def __init__(self) -> None:
         self.nodes, self.answers, self.persistent = (), asyncio.Event(), {}
@@ -136,7 +139,7 @@ async def test_the_level_before_a_task_survives_a_restart_of_the_server(fast_hom
             backend.nodes = (loaded(NODES[0], "a", searches, ms),)
             clock.forward(after_s)
             await recorder.record()
-            await asyncio.sleep(0.01)  # the look at an idle cluster holds up nobody
+            await asyncio.sleep(0.01)  # an idle cluster is polled in the background
 
         await record(1000, 90_000, 0)  # slow in the past
         await record(1100, 91_200, 60)

@@ -1,4 +1,4 @@
-"""How long a process waits for a cluster that does not answer: it may be the one that has lost its way."""
+"""Tests for how long a process waits for an unreachable cluster, given that its own network may be at fault."""
 
 from __future__ import annotations
 

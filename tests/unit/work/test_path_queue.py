@@ -1,4 +1,4 @@
-"""Upgrade paths that wait for another cluster, or for their snapshot. Their tasks stay RUNNING here."""
+"""Tests for upgrade paths that wait for another cluster or for a snapshot. Their tasks stay RUNNING here."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ async def queued(world: World, *names: str) -> list[Cluster]:
 
 
 async def states(world: World, clusters: list[Cluster]) -> list[str]:
-    """Let all paths go on. Return for each whether it has `begun`, has `ended`, or what it waits for."""
+    """Advance all upgrade paths. For each, return "begun", "ended", or the name of the cluster it is waiting for."""
     paths = world.service.upgrade_paths
     for _ in range(2 * len(clusters)):
         idle = {one.id for one in clusters if not await world.service.store.running_tasks(one.id)}

@@ -1,4 +1,7 @@
-"""An index is deleted only on evidence that the account's filters cannot change. tests/real has the real plugin."""
+"""Tests that a rebuild deletes an index only on evidence that the account's security filters cannot distort.
+
+tests/real/test_filtered_accounts.py uses the real security plugin.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +27,10 @@ MASKED = ReadFilters((ReadFilter(FilterKind.MASKING, ("index-*",), "auditors"),)
 
 @dataclass
 class RestrictedIndices:
-    """The simulated calls, for an account with `filters`. `hidden`: documents that only the statistics show."""
+    """The simulated index API, as seen by an account with the given `filters`.
+
+    `hidden`: the number of documents that appear only in the index statistics.
+    """
 
     real: Any
     filters: ReadFilters

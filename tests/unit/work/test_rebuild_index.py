@@ -1,4 +1,4 @@
-"""Shardlift builds indices again on a simulated cluster, and loses nothing if it is killed after any effect."""
+"""Tests for rebuilding indices on a simulated cluster, without data loss after a crash at any point."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ STREAM = ".ds-logs-000001"
 
 
 def age(lab: Lab) -> None:
-    """Let all indices be older than Elasticsearch 9 accepts. One of them belongs to a data stream."""
+    """Make all indices too old for Elasticsearch 9, and give `index-0` a write alias and a mapping."""
     for index in lab.world.indices.values():
         index.created_on = Version(7, 17, 28)
     lab.world.indices["index-0"].aliases = {"books": {"is_write_index": True}}
@@ -55,7 +55,7 @@ async def begun_stream(lab: Lab) -> None:
 
 
 def client_writes(lab: Lab, documents: dict[str, int]) -> None:
-    """Write to all indices by their first names, and count the documents that the cluster accepts."""
+    """Write to every index under its original name, and add the accepted writes to the counts in `documents`."""
     for name in documents:
         index = lab.world.indices.get(name) or lab.world.indices[f"rebuilt-8-{name}"]
         documents[name] += index.primaries if index.writable else 0
@@ -226,7 +226,7 @@ async def test_documents_that_the_engine_cannot_copy_are_an_error(lab: Lab) -> N
 
 
 async def test_the_write_index_of_a_policy_rolls_over_first(lab: Lab) -> None:
-    """The next index must have a name that fits the templates, and its documents must not look too old."""
+    """Rolling over gives the next index a name that matches the templates, and keeps documents from aging early."""
     age(lab)
     index = lab.world.indices["index-0"]
     index.settings |= {"index.lifecycle.rollover_alias": "books", "index.lifecycle.name": "month"}

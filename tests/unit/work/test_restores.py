@@ -1,4 +1,7 @@
-"""Restores on a simulated cluster: what comes back, also under faults. test_css_restores.py has the APIs."""
+"""Tests for snapshot restores on a simulated cluster, including under injected faults.
+
+test_css_restores.py covers the APIs.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +31,7 @@ VIRTUAL_TIME = True
 
 @pytest.fixture
 async def lab(tmp_path: Path) -> AsyncIterator[Lab]:
-    """Each shard has got one document since the snapshot `saved`."""
+    """Yield a simulated cluster in which each shard has one more document than in the snapshot "saved"."""
     async with open_lab(tmp_path, indices=1) as lab:
         (index,) = lab.world.indices.values()
         index.aliases["shelf"] = {}

@@ -1,4 +1,4 @@
-"""Automatic snapshots run on schedule, and old ones expire."""
+"""Tests for taking snapshots, including the schedule and expiry of automatic snapshots."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ NIGHTLY = SnapshotSettings(enabled=True, automatic=True, prefix="nightly", perio
     [
         ("DAY", "2026-01-07T17:59:59", "2026-01-06T18:00:00"),
         ("DAY", "2026-01-07T18:00:00", "2026-01-07T18:00:00"),
-        ("THU", "2026-01-07T18:00:00", "2026-01-07T18:00:00"),  # it is Thursday there, and Wednesday in UTC
+        ("THU", "2026-01-07T18:00:00", "2026-01-07T18:00:00"),  # Thursday in GMT+8, but Wednesday in UTC
         ("WED", "2026-01-07T18:00:00", "2026-01-06T18:00:00"),
         ("SUN", "2026-01-07T18:00:00", "2026-01-03T18:00:00"),
     ],
@@ -41,7 +41,7 @@ def test_when_a_snapshot_is_due(frequency: str, now: str, due: str) -> None:
 
 
 class Calendar(Clock):
-    """A clock that the test moves."""
+    """A clock whose wall time a test can move forward."""
 
     def __init__(self, inner: Clock) -> None:
         self._inner = inner
@@ -58,7 +58,7 @@ class Calendar(Clock):
 
 
 class Nights:
-    """The snapshots of a service with its own clock."""
+    """A snapshot service with its own adjustable clock."""
 
     def __init__(self, lab: Lab) -> None:
         self.lab = lab
@@ -78,7 +78,7 @@ class Nights:
         return await self.lab.service.cluster(self.lab.cluster.id)
 
     async def pass_days(self, days: float) -> None:
-        """Let time pass, look for due snapshots, and wait for their end."""
+        """Advance the clock, start any snapshots that are due, and wait for them to finish."""
         self.calendar.ahead += timedelta(days=days)
         await self.snapshots.take_due()
         await self.lab.clock.sleep(600)
@@ -173,7 +173,7 @@ async def test_an_automatic_snapshot_waits_for_a_task(fast_home: Path) -> None:
 
 
 async def test_nodes_without_a_folder_for_snapshots(fast_home: Path) -> None:
-    """Clusters of an older release have none. The error says what to add, and to which file."""
+    """Clusters created by an older release have no snapshot directory. The error explains what to add and where."""
 
     def refuse(when: str, what: str, where: str) -> None:
         if (when, what, where) == ("before", "add_repository", REPOSITORY):
@@ -188,7 +188,7 @@ async def test_nodes_without_a_folder_for_snapshots(fast_home: Path) -> None:
 
 
 async def test_a_closed_index_is_backed_up_too(fast_home: Path) -> None:
-    """Otherwise a cluster with a closed index could never pass the check."""
+    """If snapshots skipped closed indices, a cluster with one could never pass the backup check."""
     async with open_lab(fast_home) as lab:
         next(iter(lab.world.indices.values())).closed = True
         await lab.service.snapshots.create(lab.cluster, "by-hand")
@@ -215,7 +215,7 @@ async def test_a_snapshot_without_a_primary_is_partial_and_backs_up_nothing(fast
 
 
 async def test_a_snapshot_whose_answer_was_lost_is_still_automatic(fast_home: Path) -> None:
-    """Otherwise it would never expire."""
+    """A snapshot that is not marked as automatic would never expire."""
     lost: list[str] = []
 
     def lose_once(when: str, what: str, where: str) -> None:
